@@ -30,6 +30,10 @@ pub(crate) struct Holding {
 
 impl Waiting {
     pub(crate) fn new(kind: Kind, name: &str, identity: &str) -> Self {
+        #[cfg(feature = "metrics")]
+        if kind == Kind::Election {
+            metrics::gauge!("tenure_leading", "name" => name.to_owned()).increment(0);
+        }
         Self { kind, asked: Mutex::new(begin(kind, name, identity)), warned: Once::new() }
     }
 
@@ -134,6 +138,40 @@ fn reason(loss: Loss) -> &'static str {
     }
 }
 
+/// Adds 1 to a gauge for as long as it lives. Several sessions of a process share each gauge.
+#[must_use = "the gauge falls again when this is dropped"]
+pub(crate) struct Counted(#[cfg(feature = "metrics")] metrics::Gauge);
+
+impl Counted {
+    /// Counts a term in the election `name`.
+    pub(crate) fn term(name: &str) -> Self {
+        Self::new("tenure_leading", "name", name)
+    }
+
+    /// Counts a session whose lease is `safe`, in `jeopardy` or `lost`.
+    pub(crate) fn session(health: &str) -> Self {
+        Self::new("tenure_sessions", "health", health)
+    }
+
+    fn new(metric: &'static str, label: &'static str, value: &str) -> Self {
+        #[cfg(feature = "metrics")]
+        {
+            let gauge = metrics::gauge!(metric, label => value.to_owned());
+            gauge.increment(1);
+            Self(gauge)
+        }
+        #[cfg(not(feature = "metrics"))]
+        Self()
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        #[cfg(feature = "metrics")]
+        self.0.decrement(1);
+    }
+}
+
 /// Records a renewal that took `took`, when `left` remained until the deadline.
 pub(crate) fn renewed(took: Duration, left: Duration) {
     #[cfg(feature = "metrics")]
@@ -164,12 +202,12 @@ pub(crate) fn datagram_refused(reason: &'static str) {
     metrics::counter!("tenure_datagrams_refused_total", "reason" => reason).increment(1);
 }
 
-/// Describes the metrics to the installed recorder.
+/// Describes the metrics to the installed recorder, and lets them begin at 0.
 pub(crate) fn describe() {
     #[cfg(feature = "metrics")]
     {
         use metrics::Unit::{Count, Seconds};
-        use metrics::{describe_counter, describe_histogram};
+        use metrics::{describe_counter, describe_gauge, describe_histogram};
 
         describe_histogram!("tenure_wait_seconds", Seconds, "From asking for a hold to its grant, by kind of lock");
         describe_histogram!("tenure_hold_seconds", Seconds, "From the grant of a hold to its end, by kind of lock");
@@ -187,5 +225,33 @@ pub(crate) fn describe() {
         describe_counter!("tenure_handovers_total", Count, "Waits that ended with a hold, by what ended them");
         describe_counter!("tenure_datagrams_refused_total", Count, "Datagrams that had no effect, by reason");
         describe_counter!("tenure_watch_restarts_total", Count, "Watch streams that broke and were opened again");
+        describe_gauge!("tenure_leading", Count, "1 while this process leads the election, else 0");
+        describe_gauge!("tenure_sessions", Count, "Open sessions, by the health of their lease");
+        begin_at_zero();
+    }
+}
+
+/// Prometheus sees no increase in a counter that first appears with 1, so an alert would miss the first event.
+#[cfg(feature = "metrics")]
+fn begin_at_zero() {
+    use metrics::{counter, gauge};
+
+    for kind in [Kind::Mutex, Kind::Election, Kind::Read, Kind::Write, Kind::Semaphore].map(Kind::label) {
+        counter!("tenure_reentries_total", "kind" => kind).increment(0);
+        for loss in [Loss::Expired, Loss::Refused, Loss::Revoked, Loss::Deleted, Loss::Rewound, Loss::Closed] {
+            counter!("tenure_losses_total", "kind" => kind, "reason" => reason(loss)).increment(0);
+        }
+        for by in ["memory", "receipt", "event", "list"] {
+            counter!("tenure_handovers_total", "kind" => kind, "by" => by).increment(0);
+        }
+    }
+    for reason in ["malformed", "unknown", "forged", "limit"] {
+        counter!("tenure_datagrams_refused_total", "reason" => reason).increment(0);
+    }
+    for name in ["tenure_renewal_failures_total", "tenure_jeopardies_total", "tenure_watch_restarts_total"] {
+        counter!(name).increment(0);
+    }
+    for health in ["safe", "jeopardy", "lost"] {
+        gauge!("tenure_sessions", "health" => health).increment(0);
     }
 }

@@ -1,7 +1,10 @@
 //! The state of a session's lease.
 
+use tokio::sync::watch;
+
 use crate::clock::Deadline;
 use crate::error::Loss;
+use crate::telemetry::Counted;
 
 /// The state of a session's lease, which [`Session::health`](crate::Session::health) reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,5 +24,21 @@ impl Health {
     #[must_use]
     pub fn is_safe(&self) -> bool {
         matches!(self, Self::Safe)
+    }
+}
+
+/// Shows the health of a session in the metrics, until the session is closed.
+pub(super) async fn report(mut health: watch::Receiver<Health>) {
+    loop {
+        let label = match *health.borrow_and_update() {
+            Health::Safe => "safe",
+            Health::Jeopardy(_) => "jeopardy",
+            Health::Lost(Loss::Closed) => return,
+            Health::Lost(_) => "lost",
+        };
+        let _counted = Counted::session(label);
+        if health.changed().await.is_err() {
+            return;
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::common::{self, ByHand, LIMIT, Progress, TestResult, World, equals, on_etcd, until};
-use metrics_exporter_prometheus::PrometheusBuilder;
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
 use tenure::{Loss, Session};
@@ -259,6 +259,10 @@ async fn a_lost_place_is_a_warning_that_names_it() -> TestResult {
     .await
 }
 
+fn value(page: &PrometheusHandle, series: &str) -> Option<f64> {
+    page.render().lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
 #[tokio::test]
 async fn metrics_count_what_happens() -> TestResult {
     let recorder = PrometheusBuilder::new().build_recorder();
@@ -267,6 +271,11 @@ async fn metrics_count_what_happens() -> TestResult {
     let has = |line: &str| page.render().lines().any(|found| found == line);
     on_etcd(async |world| {
         let session = session(world).await?;
+        // Prometheus sees no increase in a counter that first appears with 1.
+        let counters = || page.render().lines().filter(|line| line.contains("_total")).count();
+        let at_first = counters();
+        assert!(has("tenure_losses_total{kind=\"mutex\",reason=\"deleted\"} 0"), "{}", page.render());
+        assert!(has("tenure_jeopardies_total 0"), "{}", page.render());
         let other = self::session(world).await?;
         let mutex = session.mutex("name");
         let guard = mutex.lock().await?;
@@ -300,6 +309,7 @@ async fn metrics_count_what_happens() -> TestResult {
         guard.unlock().await?;
         granted.await?.unlock().await?;
 
+        assert_eq!(counters(), at_first, "a counter did not begin at 0: {}", page.render());
         let acknowledged = |line: &str| line.starts_with("tenure_renewal_seconds_count");
         assert!(page.render().lines().any(acknowledged), "{}", page.render());
         assert!(page.render().contains("tenure_renewal_margin_seconds"), "{}", page.render());
@@ -322,8 +332,8 @@ async fn metrics_count_streams_that_break() -> TestResult {
         world.etcd.kill(0)?;
         world.etcd.restart(0).await?;
         until("the streams are opened again", async || {
-            let page = page.render();
-            page.contains("tenure_watch_restarts_total ") && page.contains("tenure_renewal_failures_total ")
+            let counters = ["tenure_watch_restarts_total", "tenure_renewal_failures_total"];
+            counters.iter().all(|counter| value(&page, counter) > Some(0.0))
         })
         .await;
         guard.unlock().await?;
