@@ -17,8 +17,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not renew its lease for two thirds of the TTL"
           description: "If this goes on, the service loses its locks. Look at etcd's latency and at the service's CPU."
+      - alert: TenureNoLease
+        expr: tenure_sessions{health="lost"} > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has lost its lease and gets no new one"
+          description: "The service can neither lock nor lead. Its log says why."
       - alert: TenureRenewalMarginSmall
-        expr: min by (instance) (tenure_renewal_margin_seconds{quantile="0"}) < 2
+        # A summary without fresh samples reports 0, for example after the session was closed.
+        expr: min by (instance) (tenure_renewal_margin_seconds{quantile="0"} > 0) < 2
         for: 5m
         labels:
           severity: warning
