@@ -1,7 +1,10 @@
 //! The guide: one page for each question that users ask. The [crate documentation](crate#the-guide) lists them.
 //!
-//! Every block of Rust on these pages runs with the tests, against a real etcd. The repository has more pages in `docs/`,
+//! Every block of Rust on these pages is compiled with the tests, and most run. The repository has more pages in `docs/`,
 //! for example on scaling and on the architecture.
+
+#[doc = include_str!("guide/connecting.md")]
+pub mod connecting {}
 
 #[doc = include_str!("guide/leases.md")]
 pub mod leases {}
