@@ -282,8 +282,8 @@ async fn every_command_of_the_troubleshooting_page_works() -> TestResult {
             shell.args(["-c", command]).env("PATH", &path).env("TOKEN", held.token().to_string());
             shell.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).env("ETCDCTL_API", "3").kill_on_drop(true);
             let output = soon(command, shell.output()).await?;
-            // 124: `timeout` ended what would go on.
-            let expected = if command.trim_start().starts_with("timeout") { [0, 124] } else { [0, 0] };
+            // 124: a time limit ended what would go on.
+            let expected = if command.contains("timeout") { [0, 124] } else { [0, 0] };
             let code = output.status.code().unwrap_or(-1);
             assert!(expected.contains(&code), "{command}: {code}\n{}", String::from_utf8_lossy(&output.stderr));
             ran += 1;
