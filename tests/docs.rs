@@ -270,7 +270,7 @@ async fn the_dependencies_that_the_readme_shows_are_a_manifest() -> TestResult {
 fn every_link_leads_somewhere() -> TestResult {
     let sources = sources(&Path::new(ROOT).join("src"))?;
     let mut found = 0;
-    for page in pages().into_iter().chain(Page::all("src/guide")) {
+    for page in pages().into_iter().chain(Page::all("src/guide")).chain(Page::all("docs/guide")) {
         for target in page.text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).chain(references(&page)) {
             let there = if let Some(item) = target.strip_prefix("https://docs.rs/tenure/latest/tenure/") {
                 documented(item, &sources)
