@@ -7,6 +7,7 @@
 //! 3. What runs on a link stays there when new requests take another one.
 //! 4. A request goes to another member only if nothing of it was sent. Whatever else fails is the caller's to repeat.
 
+pub(crate) mod address;
 mod latest;
 mod lent;
 mod life;

@@ -188,7 +188,7 @@ impl SessionBuilder {
         endpoints: impl IntoIterator<Item = impl AsRef<str>>,
         connect_options: ConnectOptions,
     ) -> Self {
-        let endpoints = endpoints.into_iter().map(|endpoint| endpoint.as_ref().to_owned()).collect();
+        let endpoints = Vec::from_iter(endpoints).into_endpoints();
         self.isolation =
             Some(Isolation::To(Target { endpoints, options: Options::Fixed(connect_options.into()) }.into()));
         self

@@ -14,7 +14,7 @@ use super::renewal::{CALL_LIMIT, CONNECT_LIMIT};
 use super::requests::{Connected, SLOW_LOGIN};
 use crate::error::{Error, Result, Verdict, explain, verdict};
 use crate::printable::printable;
-use crate::reach::{Options, Reach};
+use crate::reach::{Options, Reach, address};
 use crate::retry;
 use etcd_client::{self, Client, ConnectOptions};
 
@@ -100,6 +100,7 @@ impl Target {
         patience: Option<Duration>,
         change: impl FnOnce(ConnectOptions) -> ConnectOptions,
     ) -> Result<Connected> {
+        address::check(&self.endpoints).map_err(|reason| Error::InvalidOption { option, reason })?;
         let names = self.endpoints.join(", ").into();
         let reach = Reach::new(self.endpoints.clone(), self.options);
         if !has_openssl() {

@@ -4,7 +4,11 @@ use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::reach::address;
+
 /// One address of etcd or several: a string, or an array, slice or `Vec` of strings, also in a `Box`, `Arc` or `Cow`.
+///
+/// A string may be a list with commas, as in `ETCDCTL_ENDPOINTS`. Spaces and quotes around an address are ignored.
 ///
 /// # Examples
 ///
@@ -13,6 +17,7 @@ use std::sync::Arc;
 ///
 /// assert_eq!("localhost:2379".into_endpoints(), ["localhost:2379"]);
 /// assert_eq!(["a:2379", "b:2379"].into_endpoints(), ["a:2379", "b:2379"]);
+/// assert_eq!("a:2379, b:2379".into_endpoints(), ["a:2379", "b:2379"]);
 /// ```
 pub trait Endpoints {
     /// Returns the addresses, in the given order.
@@ -20,24 +25,24 @@ pub trait Endpoints {
 }
 
 fn owned<E: AsRef<str>>(endpoints: &[E]) -> Vec<String> {
-    endpoints.iter().map(|endpoint| endpoint.as_ref().to_owned()).collect()
+    endpoints.iter().flat_map(|list| address::split(list.as_ref())).collect()
 }
 
 impl Endpoints for &str {
     fn into_endpoints(self) -> Vec<String> {
-        vec![self.to_owned()]
+        owned(&[self])
     }
 }
 
 impl Endpoints for String {
     fn into_endpoints(self) -> Vec<String> {
-        vec![self]
+        owned(&[self])
     }
 }
 
 impl Endpoints for &String {
     fn into_endpoints(self) -> Vec<String> {
-        vec![self.clone()]
+        owned(&[self])
     }
 }
 

@@ -11,5 +11,6 @@ mod logins;
 mod members;
 mod opening;
 mod secure;
+mod settings;
 mod testing;
 mod unreachable;

@@ -47,7 +47,7 @@ pub(crate) struct Arguments {
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Common {
     /// Addresses of etcd: HOST:PORT, http://HOST:PORT or https://HOST:PORT, separated by commas.
-    #[arg(long, env = "ETCDCTL_ENDPOINTS", value_delimiter = ',', default_value = "127.0.0.1:2379", global = true)]
+    #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379", global = true)]
     pub(crate) endpoints: Vec<String>,
     /// The user of etcd: NAME or NAME:PASSWORD.
     #[arg(long, env = "ETCDCTL_USER", value_name = "NAME[:PASSWORD]", hide_env_values = true, global = true)]

@@ -43,6 +43,7 @@ use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use rustix::process::Signal;
+use tenure::Endpoints as _;
 
 use args::{Arguments, Request};
 use failure::{Exit, Failure, OTHER, USAGE};
@@ -53,6 +54,7 @@ fn main() -> ExitCode {
         return code.into();
     }
     let Arguments { json, mut common, request } = arguments();
+    common.endpoints = common.endpoints.into_endpoints();
     let output = Output::new(json);
     // Asks for the password before signals are handled, so that Ctrl-C still works.
     if !matches!(request, Request::Completions { .. } | Request::Man { .. })
