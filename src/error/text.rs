@@ -28,6 +28,9 @@ const CLOSED: &str = "the server closed the connection; an etcd was expected the
 const NO_TLS: &str =
     "the server does not speak TLS; an etcd with TLS was expected there: try `http://`, or another port";
 
+/// Without a port, that of the scheme counts, which is right only behind a proxy.
+pub(crate) const NO_PORT: &str = "the endpoint names no port: etcd usually listens on 2379";
+
 /// In etcd's words, or the connection's, with a hint where those need one.
 pub(crate) fn explain(error: &etcd_client::Error) -> String {
     let status = match error {
@@ -44,7 +47,8 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
     }
     let said = cause(status.source()).unwrap_or_else(|| message.to_owned());
     let hint = HINTS.iter().find(|(part, _)| said.contains(part) || message.contains(part));
-    hint.map_or_else(|| printable(&said).into_owned(), |(_, hint)| format!("{hint} ({})", printable(&said)))
+    let text = hint.map_or_else(|| printable(&said).into_owned(), |(_, hint)| format!("{hint} ({})", printable(&said)));
+    if message.ends_with(NO_PORT) { format!("{text}; {NO_PORT}") } else { text }
 }
 
 /// The innermost cause: `tcp connect error` says less than `connection refused`.

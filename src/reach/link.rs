@@ -19,6 +19,7 @@ use tower::{BoxError, Service as _, ServiceExt as _, service_fn, util::BoxCloneS
 use super::life::Life;
 use super::login::{TOKEN, is_without_authentication};
 use super::together::Together;
+use crate::error::NO_PORT;
 
 /// How long connecting may take, unless the options say otherwise.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
@@ -160,6 +161,16 @@ pub(super) fn unreachable(error: impl Into<BoxError>) -> Status {
     let mut status = Status::unavailable("connect error");
     status.set_source(error.into().into());
     status
+}
+
+/// Adds the likely reason why no etcd answers at `endpoint`, if that has no port.
+pub(super) fn blame_port(status: Status, endpoint: &Uri) -> Status {
+    if endpoint.port().is_some() || Answer::of(&status) != Answer::Broken {
+        return status;
+    }
+    let mut blamed = Status::new(status.code(), format!("{}; {NO_PORT}", status.message()));
+    blamed.set_source(Arc::new(status));
+    blamed
 }
 
 fn status_of(error: Error) -> Status {

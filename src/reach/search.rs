@@ -19,7 +19,7 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::latest::Outcome;
-use super::link::{Answer, Link, unreachable};
+use super::link::{Answer, Link, blame_port, unreachable};
 use super::login::Login;
 use super::members::{Members, Told};
 use super::names::{Lookup, Names};
@@ -233,7 +233,7 @@ impl<'a> Search<'a> {
             };
             let answer = asked.await;
             members.note(candidate.at, answer.is_ok());
-            answer
+            answer.map_err(|status| blame_port(status, candidate.endpoint.uri()))
         };
         self.asked.push(answer.boxed());
     }

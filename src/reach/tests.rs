@@ -129,3 +129,13 @@ async fn earlier_addresses_are_used_while_a_name_cannot_be_resolved() {
     link(&reach).life.end();
     put(&client).await;
 }
+
+#[tokio::test]
+async fn a_missing_port_is_named_if_nobody_answers() {
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let at = closed.local_addr().unwrap();
+    let (_, client) = connect(&["etcd.example"], Arc::new(move |_, _| std::future::ready(Ok(vec![at])).boxed())).await;
+    let said = crate::Error::from(client.kv_client().get("key", None).await.unwrap_err()).to_string();
+    assert!(said.ends_with("; the endpoint names no port: etcd usually listens on 2379"), "{said}");
+}
