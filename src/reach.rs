@@ -39,7 +39,7 @@ use self::link::{Answer, Link};
 use self::login::TOKEN;
 use self::search::Way;
 
-pub(crate) use self::settings::Options;
+pub(crate) use self::settings::{Options, invalid};
 
 /// How often a request goes to another member because nothing of it was sent.
 const RESENDS: u32 = 3;

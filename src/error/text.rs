@@ -18,7 +18,11 @@ const HINTS: &[(&str, &str)] = &[
     ("InvalidContentType", NO_TLS),
     ("HTTP/2 was not negotiated", "the server speaks TLS, but no HTTP/2; an etcd was expected there: try another port"),
     ("mapped from HTTP status", "the server speaks HTTP, but no gRPC; an etcd was expected there: try another port"),
-    ("UnknownIssuer", "the server's certificate is of an authority that is not trusted: name its CA certificate"),
+    (
+        "UnknownIssuer",
+        "the server's certificate is of an authority that is not trusted: name its CA certificate, in PEM without a \
+         byte order mark",
+    ),
 ];
 
 /// Web servers do so. So does an etcd if only one side uses TLS, or if it misses the client's certificate.

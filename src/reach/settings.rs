@@ -13,6 +13,8 @@ use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 
 use super::latest::{Latest, Outcome};
+use crate::error::{self, explain};
+use crate::printable::printable;
 
 /// Where the connect options come from.
 #[derive(Clone)]
@@ -90,4 +92,17 @@ pub(super) fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Ve
         Some(Err(error)) if found.is_empty() => Err(error),
         _ => Ok(found),
     }
+}
+
+/// Says which setting etcd-client has refused. `option` is the name of the endpoints.
+pub(crate) fn invalid(option: &'static str, endpoints: &str, error: &Error) -> error::Error {
+    let (option, reason) = match error {
+        Error::IoError(error) => ("options", printable(&error.to_string()).into_owned()),
+        Error::TransportError(_) => {
+            let needed = "TLS needs complete PEM, and in an identity the certificate before its own key";
+            ("options", format!("{needed} ({})", explain(error)))
+        }
+        _ => (option, format!("{endpoints:?}: {}", explain(error))),
+    };
+    error::Error::InvalidOption { option, reason }
 }

@@ -12,9 +12,8 @@ use super::endpoints::Endpoints;
 use super::first_lease::no_answer;
 use super::renewal::{CALL_LIMIT, CONNECT_LIMIT};
 use super::requests::{Connected, SLOW_LOGIN};
-use crate::error::{Error, Result, Verdict, explain, verdict};
-use crate::printable::printable;
-use crate::reach::{Options, Reach, address};
+use crate::error::{Error, Result, Verdict, verdict};
+use crate::reach::{Options, Reach, address, invalid};
 use crate::retry;
 use etcd_client::{self, Client, ConnectOptions};
 
@@ -117,15 +116,6 @@ impl Target {
 /// TLS. It has no other way to tell.
 fn has_openssl() -> bool {
     format!("{:?}", ConnectOptions::new()).contains("otls")
-}
-
-fn invalid(option: &'static str, endpoints: &str, error: &etcd_client::Error) -> Error {
-    match error {
-        etcd_client::Error::IoError(error) => {
-            Error::InvalidOption { option: "options", reason: printable(&error.to_string()).into_owned() }
-        }
-        error => Error::InvalidOption { option, reason: format!("{endpoints:?}: {}", explain(error)) },
-    }
 }
 
 /// Connects over `reach`. If the options have a user, waits until etcd has accepted the password.

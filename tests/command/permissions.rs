@@ -273,7 +273,7 @@ async fn the_command_takes_a_password_from_file_environment_and_flag() -> TestRe
     with_role(async |world, _| {
         let dir = tempfile::tempdir()?;
         let file = dir.path().join("password");
-        fs::write(&file, "secret\n")?;
+        fs::write(&file, "\u{feff}secret\r\n")?;
         let file = file.to_str().ok_or("a path in UTF-8")?;
         let lock = |args: &[&str]| tenure(world, &[args, &["lock", "name", "--", "true"]].concat());
         let mut by_environment = lock(&["--user=user"]);
@@ -288,6 +288,12 @@ async fn the_command_takes_a_password_from_file_environment_and_flag() -> TestRe
         let output = soon("it ends", lock(&["--user=user:wrong"]).output()).await?;
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         assert!(String::from_utf8(output.stderr)?.contains("authentication failed"));
+        for (content, says) in [("", "is empty"), ("\nsecret", "first line is empty"), ("secret \n", "spaces")] {
+            fs::write(file, content)?;
+            let output = soon("it ends", lock(&["--user=user", "--password-file", file]).output()).await?;
+            let said = String::from_utf8(output.stderr)?;
+            assert!(said.contains(file) && said.contains(says), "{said}");
+        }
         Ok(())
     })
     .await

@@ -1,10 +1,14 @@
 //! Settings as people type and save them: they are read, or the error names what is wrong.
 #![cfg(feature = "cli")]
 
+use std::fs;
 use std::process::Stdio;
 
+use super::secure::Secure;
 use crate::common::{TestResult, World, on_etcd, soon};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tenure::Session;
+use tenure::etcd_client::{Identity, TlsOptions};
 use tokio::process::Command;
 
 fn tenure(endpoints: &str, args: &[&str]) -> Command {
@@ -36,4 +40,43 @@ async fn endpoints_are_read_as_etcdctl_reads_them() -> TestResult {
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn a_wrong_file_is_named_with_what_it_holds() -> TestResult {
+    let etcd = Secure::start("127.0.0.1", &["--client-cert-auth", "--trusted-ca-file=ca.pem"], |_| ()).await?;
+    let (endpoint, dir) = (format!("https://{}", etcd.address), etcd.dir.path());
+    let read = |file| fs::read_to_string(dir.join(file));
+    let (ca, cert, key) = (read("ca.pem")?, read("client.pem")?, read("client.key")?);
+    let with = async |flag: &str, content: &[u8]| {
+        fs::write(dir.join("saved"), content)?;
+        let right = [("ETCDCTL_CACERT", "ca.pem"), ("ETCDCTL_CERT", "client.pem"), ("ETCDCTL_KEY", "client.key")];
+        outcome(tenure(&endpoint, &["ls", flag, "saved"]).envs(right).current_dir(dir)).await
+    };
+    for (flag, text) in [("--cacert", &ca), ("--cert", &cert), ("--key", &key)] {
+        let from_windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        assert_eq!(with(flag, from_windows.as_bytes()).await?, (Some(0), String::new()), "{flag}");
+    }
+    for (flag, content, says) in [
+        ("--cacert", &*CertificateDer::from_pem_slice(ca.as_bytes())?, "DER"),
+        ("--cacert", b"", "is empty"),
+        ("--cacert", b"\xff\xfe-\0", "UTF-16"),
+        ("--cacert", key.as_bytes(), "found a private key"),
+        ("--cacert", key.replace("PRIVATE KEY", "CERTIFICATE").as_bytes(), "damaged"),
+        ("--cert", key.as_bytes(), "found a private key"),
+        ("--cert", &cert.as_bytes()[..200], "cut off"),
+        ("--key", cert.as_bytes(), "found a certificate"),
+        ("--key", &key.as_bytes()[..100], "cut off"),
+        ("--key", key.replace("PRIVATE", "ENCRYPTED PRIVATE").as_bytes(), "encrypted"),
+        ("--key", read("stranger.key")?.as_bytes(), "not the key of --cert client.pem"),
+    ] {
+        let (code, said) = with(flag, content).await?;
+        assert!(code == Some(2) && said.contains(&format!("{flag} saved: ")) && said.contains(says), "{says}: {said}");
+    }
+
+    // The crate gets no files, only their content.
+    let swapped = tenure::connect_options().with_tls(TlsOptions::new().identity(Identity::from_pem(key, cert)));
+    let said = Session::connect_with(&endpoint, swapped).await.unwrap_err().to_string();
+    assert!(said.starts_with("invalid option `options`: TLS needs"), "{said}");
+    Ok(())
 }

@@ -1,17 +1,17 @@
 //! Connects, with the flags and variables that the user has set.
 
-use std::path::Path;
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tenure::etcd_client::{Certificate, Client, ConnectOptions, Error, Identity, TlsOptions};
+use tenure::etcd_client::{Client, ConnectOptions, Error, TlsOptions};
 use tenure::{Direct, Session, SessionBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::Common;
 use crate::failure::{Failure, UNREACHABLE, USAGE};
+use crate::files;
 use crate::options::HoldOptions;
 use crate::terminal;
 
@@ -20,7 +20,7 @@ const TRIES: u32 = 5;
 
 /// A client, which connects with its first call. With a password, it logs in at once.
 pub(crate) async fn client(common: &Common) -> Result<Client, Failure> {
-    Ok(tenure::connect_client(&common.endpoints, options(common)?).await?)
+    tenure::connect_client(&common.endpoints, options(common)?).await.map_err(|error| failure(common, error))
 }
 
 /// Sends a request that changes nothing, and repeats it if that may help. If an answer takes long, the request is sent
@@ -80,7 +80,16 @@ async fn open(common: &Common, mut builder: SessionBuilder, identity: Option<&st
     if common.dial_timeout > Duration::from_secs(2) {
         builder = builder.patience(common.dial_timeout);
     }
-    Ok(builder.namespace(&common.namespace).open().await?)
+    builder.namespace(&common.namespace).open().await.map_err(|error| failure(common, error))
+}
+
+/// Names the file that a refused password is from.
+fn failure(common: &Common, error: tenure::Error) -> Failure {
+    let mut failure = Failure::from(error);
+    if let Some(file) = common.password_file.as_ref().filter(|_| failure.message.contains("authentication failed")) {
+        failure.message += &format!("; the password is the first line of {}, with any spaces", file.display());
+    }
+    failure
 }
 
 /// Finds the user's password: in a flag or variable, in a file, in `NAME:PASSWORD`, or by asking at the terminal.
@@ -88,10 +97,7 @@ pub(crate) fn find_password(common: &mut Common) -> Result<(), Failure> {
     let Some(user) = common.user.take().filter(|user| !user.is_empty()) else { return Ok(()) };
     if common.password.is_none() {
         let (name, password) = match (&common.password_file, user.split_once(':')) {
-            (Some(file), _) => {
-                let text = String::from_utf8_lossy(&read(file)?).into_owned();
-                (&*user, text.lines().next().unwrap_or_default().to_owned())
-            }
+            (Some(file), _) => (&*user, files::password(file)?),
             (None, Some((name, password))) => (name, password.to_owned()),
             (None, None) => {
                 let asked = terminal::ask_secret(&format!("Password of {user}: "));
@@ -103,7 +109,7 @@ pub(crate) fn find_password(common: &mut Common) -> Result<(), Failure> {
         common.password = Some(password);
         common.user = Some(name.to_owned());
     } else {
-        common.user = Some(user);
+        (common.user, common.password_file) = (Some(user), None);
     }
     Ok(())
 }
@@ -142,17 +148,13 @@ fn tls(common: &Common) -> Result<Option<TlsOptions>, Failure> {
     }
     let mut tls = TlsOptions::new();
     tls = match cacert {
-        Some(file) => tls.ca_certificate(Certificate::from_pem(read(file)?)),
+        Some(file) => tls.ca_certificate(files::authorities(file)?),
         None => tls.with_native_roots(),
     };
     match (cert, key) {
-        (Some(cert), Some(key)) => tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?)),
+        (Some(cert), Some(key)) => tls = tls.identity(files::identity(cert, key)?),
         (None, None) => {}
         _ => return Err(Failure::new(USAGE, "--cert and --key belong together")),
     }
     Ok(Some(tls))
-}
-
-fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    fs::read(file).map_err(|error| Failure::new(USAGE, format_args!("{}: {error}", file.display())))
 }

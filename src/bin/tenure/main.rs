@@ -12,6 +12,7 @@ mod args;
 mod child;
 mod connect;
 mod failure;
+mod files;
 mod group;
 mod held;
 mod job;

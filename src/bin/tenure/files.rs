@@ -1,0 +1,100 @@
+//! Reads certificates, keys and passwords. An error names the flag, the file, and what the file holds instead.
+
+use std::path::Path;
+use std::{fmt, fs};
+
+use rustls::RootCertStore;
+use rustls::crypto::ring;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use tenure::etcd_client::{Certificate, Identity};
+
+use crate::failure::{Failure, USAGE};
+
+/// Reads the certificates of the trusted authorities.
+pub(crate) fn authorities(path: &Path) -> Result<Certificate, Failure> {
+    let file = File::read("--cacert", path)?;
+    match RootCertStore::empty().add_parsable_certificates(file.sections::<CertificateDer<'_>>("a certificate")?) {
+        (0, _) => Err(file.wrong("the certificate is damaged")),
+        _ => Ok(Certificate::from_pem(file.bytes)),
+    }
+}
+
+/// Reads a client certificate and its key.
+pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity, Failure> {
+    let (cert, key) = (File::read("--cert", cert)?, File::read("--key", key)?);
+    let chain = cert.sections("a certificate")?;
+    let private = key.sections::<PrivateKeyDer<'_>>("a private key")?.remove(0);
+    match CertifiedKey::from_der(chain, private, &ring::default_provider()) {
+        Ok(_) => Ok(Identity::from_pem(cert.bytes, key.bytes)),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(key.wrong(format_args!("it is not the key of {}", cert.name))),
+        Err(rustls::Error::InvalidCertificate(why)) => {
+            Err(cert.wrong(format_args!("the certificate is not valid: {why}")))
+        }
+        Err(_) => Err(key.wrong("the key is damaged, or of a type that is not supported")),
+    }
+}
+
+/// Reads a password: the first line of the file.
+pub(crate) fn password(path: &Path) -> Result<String, Failure> {
+    let file = File::read("--password-file", path)?;
+    let line = file.bytes.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
+    match str::from_utf8(line) {
+        Ok("") => Err(file.wrong("the first line is empty")),
+        Ok(password) => Ok(password.to_owned()),
+        Err(_) => Err(file.wrong("the password is not in UTF-8")),
+    }
+}
+
+struct File {
+    /// The flag and the path.
+    name: String,
+    /// Without a byte order mark.
+    bytes: Vec<u8>,
+}
+
+impl File {
+    fn read(flag: &str, path: &Path) -> Result<Self, Failure> {
+        let file = Self { name: format!("{flag} {}", path.display()), bytes: Vec::new() };
+        let bytes = fs::read(path).map_err(|error| file.wrong(error))?;
+        match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes) {
+            [] => Err(file.wrong("the file is empty")),
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] => {
+                Err(file.wrong("the file is in UTF-16: save it as UTF-8"))
+            }
+            bytes => Ok(Self { bytes: bytes.to_vec(), ..file }),
+        }
+    }
+
+    /// Returns the PEM sections of one type: at least one.
+    fn sections<T: PemObject>(&self, wanted: &str) -> Result<Vec<T>, Failure> {
+        let found = match T::pem_slice_iter(&self.bytes).collect::<Result<Vec<_>, _>>() {
+            Ok(sections) if !sections.is_empty() => return Ok(sections),
+            Err(pem::Error::MissingSectionEnd { .. }) => "PEM that is cut off",
+            _ => content(&self.bytes, wanted),
+        };
+        Err(self.wrong(format_args!("expected {wanted} in PEM, found {found}")))
+    }
+
+    fn wrong(&self, why: impl fmt::Display) -> Failure {
+        Failure::new(USAGE, format_args!("{}: {why}", self.name))
+    }
+}
+
+/// Says what a file holds in which `wanted` was not found. Quotes nothing of it, because it may be secret.
+fn content(bytes: &[u8], wanted: &str) -> &'static str {
+    const MARKS: [(&str, &str); 5] = [
+        ("ENCRYPTED", "an encrypted key: decrypt it with `openssl pkey`"),
+        ("PRIVATE KEY-", "a private key"),
+        ("PUBLIC KEY-", "a public key"),
+        ("CERTIFICATE REQUEST-", "a request for a certificate"),
+        ("CERTIFICATE-", "a certificate"),
+    ];
+    let Ok(text) = str::from_utf8(bytes) else { return "binary data, such as DER: convert it with `openssl`" };
+    match MARKS.into_iter().find(|(mark, _)| text.contains(mark)) {
+        Some((_, found)) if found == wanted => "PEM with damaged or indented lines",
+        Some((_, found)) => found,
+        None => "other text",
+    }
+}
