@@ -6,7 +6,7 @@ mod text;
 use std::fmt;
 
 pub(crate) use self::status::{Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, verdict};
-pub(crate) use self::text::{NO_PORT, explain};
+pub(crate) use self::text::{NO_PORT, explain, has_hint};
 use crate::printable::printable;
 
 /// `Result` with this crate's [`enum@Error`].

@@ -20,6 +20,7 @@ mod settings;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod together;
+pub(crate) mod warnings;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};

@@ -55,6 +55,11 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
     if message.ends_with(NO_PORT) { format!("{text}; {NO_PORT}") } else { text }
 }
 
+/// Whether a text of [`explain`] suggests another setting, such as another scheme.
+pub(crate) fn has_hint(text: &str) -> bool {
+    HINTS.iter().any(|(_, hint)| text.contains(hint))
+}
+
 /// The innermost cause: `tcp connect error` says less than `connection refused`.
 fn cause(outermost: Option<&(dyn std::error::Error + 'static)>) -> Option<String> {
     let mut innermost = outermost?;

@@ -206,7 +206,7 @@ impl SessionBuilder {
     ///
     /// Use it if your service can start before etcd does. By default, `open` gives up after 2 s if nobody listens at
     /// the endpoints, and after 5 s if nobody answers there. It tries at least once. If etcd refuses, `open` fails at
-    /// once.
+    /// once. While it waits, it logs one warning with the endpoints and the reason.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self

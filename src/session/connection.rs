@@ -13,6 +13,7 @@ use super::first_lease::no_answer;
 use super::renewal::{CALL_LIMIT, CONNECT_LIMIT};
 use super::requests::{Connected, SLOW_LOGIN};
 use crate::error::{Error, Result, Verdict, verdict};
+use crate::reach::warnings::Opening;
 use crate::reach::{Options, Reach, address, invalid};
 use crate::retry;
 use etcd_client::{self, Client, ConnectOptions};
@@ -128,7 +129,7 @@ pub(super) async fn log_in(
 ) -> Result<Connected> {
     let options = change(reach.options().await.map_err(|error| invalid(option, &names, &error))?);
     let (begun, mut delays, mut clients) = (Instant::now(), retry::delays(), FuturesUnordered::new());
-    let answer = patience.unwrap_or(CALL_LIMIT);
+    let (answer, opening) = (patience.unwrap_or(CALL_LIMIT), Opening::begin(&names, patience));
     loop {
         clients.push(reach.client(options.clone()));
         let error = match timeout(SLOW_LOGIN, clients.next()).await {
@@ -142,10 +143,11 @@ pub(super) async fn log_in(
             _ => return Err(no_answer(answer).at(&names)),
         };
         let limit = patience.unwrap_or(if clients.is_empty() { CONNECT_LIMIT } else { CALL_LIMIT });
-        let delay = delays.next();
-        if verdict(&error) == Verdict::Never || begun.elapsed() + delay >= limit {
-            return Err(Error::from(error).at(&names));
+        let (delay, verdict, error) = (delays.next(), verdict(&error), Error::from(error).at(&names));
+        if verdict == Verdict::Never || begun.elapsed() + delay >= limit {
+            return Err(error);
         }
+        opening.failed(&error);
         sleep(delay).await;
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::lease::Lease;
 use super::renewal::{CALL_LIMIT, CONNECT_LIMIT, Keeper};
 use crate::error::{Error, Result, Verdict, code, verdict};
+use crate::reach::warnings::Opening;
 use crate::retry;
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
@@ -19,8 +20,8 @@ static TURNS: Semaphore = Semaphore::const_new(OPENING);
 impl Keeper {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
     pub(super) async fn first_grant(&self, patience: Option<Duration>) -> Result<Arc<Lease>> {
-        let asked = Instant::now();
-        let (mut begun, mut delays) = (None, retry::delays());
+        let (asked, opening) = (Instant::now(), Opening::begin(&self.requests.endpoints, patience));
+        let (mut begun, mut earlier, mut delays) = (None, None, retry::delays());
         loop {
             let turn = TURNS.acquire().await.expect("it is never closed");
             // Waiting for a turn does not count against etcd's time limit, but it counts against `patience`.
@@ -36,13 +37,19 @@ impl Keeper {
                     let passes = source.downcast_ref().is_some_and(|error| verdict(error) != Verdict::Never);
                     (error, if passes { connect } else { Duration::ZERO })
                 }
-                _ => (no_answer(answer).at(&self.requests.endpoints), answer),
+                // The last try may have too little time to learn the reason again.
+                _ => match earlier.filter(|_| remaining < Duration::from_secs(1)) {
+                    Some(error) => (error, answer),
+                    None => (no_answer(answer).at(&self.requests.endpoints), answer),
+                },
             };
             drop(turn);
             let delay = delays.next();
             if started.elapsed() + delay >= limit {
                 return Err(error);
             }
+            opening.failed(&error);
+            earlier = Some(error);
             sleep(delay).await;
         }
     }

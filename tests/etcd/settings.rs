@@ -9,6 +9,7 @@ use crate::common::{TestResult, World, on_etcd, soon};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tenure::Session;
 use tenure::etcd_client::{Identity, TlsOptions};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
 fn tenure(endpoints: &str, args: &[&str]) -> Command {
@@ -79,4 +80,44 @@ async fn a_wrong_file_is_named_with_what_it_holds() -> TestResult {
     let said = Session::connect_with(&endpoint, swapped).await.unwrap_err().to_string();
     assert!(said.starts_with("invalid option `options`: TLS needs"), "{said}");
     Ok(())
+}
+
+/// The command prints the crate's own warning.
+#[tokio::test]
+async fn a_patient_session_says_once_why_it_waits() -> TestResult {
+    on_etcd(async |world: &World| {
+        let at = &world.etcd.endpoints()[0];
+        world.etcd.stop(0).await?;
+        let mut child = tenure(at, &["lock", "--dial-timeout=60s", "name", "--", "true"]).spawn()?;
+        let (mut stderr, mut said) = (BufReader::new(child.stderr.take().ok_or("it is piped")?), String::new());
+        soon("a warning", stderr.read_line(&mut said)).await?;
+        world.etcd.restart(0).await?;
+        soon("it ends", stderr.read_to_string(&mut said)).await?;
+        assert_eq!(said, format!("tenure: etcd at {at}: connection refused; trying for up to 60s\n"));
+        assert!(child.wait().await?.success());
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_wrong_scheme_is_named_after_the_first_try_and_at_the_end() -> TestResult {
+    let secure = Secure::start("127.0.0.1", &[], |_| ()).await?;
+    let says_twice = async |endpoint: String, flag: &str, hint: &str| -> TestResult {
+        let mut lock = tenure(&endpoint, &["lock", "--dial-timeout=3s", flag, "name"]);
+        let (code, said) = outcome(lock.current_dir(secure.dir.path())).await?;
+        let hints = said.lines().filter(|line| line.contains(&endpoint) && line.contains(hint));
+        assert_eq!((code, hints.count()), (Some(69), 2), "{said}");
+        Ok(())
+    };
+    let mut ready = tenure(&secure.address, &["lock", "--dial-timeout=60s", "--cacert=ca.pem", "name", "--", "true"]);
+    assert_eq!(outcome(ready.current_dir(secure.dir.path())).await?.0, Some(0));
+    on_etcd(async |world: &World| {
+        tokio::try_join!(
+            says_twice(format!("https://{}", world.etcd.endpoints()[0]), "--cacert=ca.pem", "`http://`"),
+            says_twice(format!("http://{}", secure.address), "--user=name:password", "`https://`"),
+        )?;
+        Ok(())
+    })
+    .await
 }

@@ -20,6 +20,7 @@ mod kill_helper;
 mod launcher;
 mod list;
 mod live;
+mod log;
 mod observe;
 mod options;
 mod output;
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
     // The session runs on the one worker thread. The future below runs on this thread.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let answered = match runtime {
-        Ok(runtime) => runtime.block_on(async {
+        Ok(runtime) => runtime.block_on(log::beside(output, async {
             match request {
                 Request::Lock(lock) => acquire::lock(&common, lock, output).await,
                 Request::Elect(elect) => acquire::elect(&common, elect, output).await,
@@ -84,7 +85,7 @@ fn main() -> ExitCode {
                 Request::Completions { shell } => completions(shell),
                 Request::Man { command } => man(command.as_deref()),
             }
-        }),
+        })),
         Err(error) => Err(Failure::new(OTHER, error)),
     };
     let exit = answered.unwrap_or_else(|failure| {

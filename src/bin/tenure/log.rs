@@ -1,0 +1,40 @@
+//! Prints the crate's warnings that etcd cannot be reached. For everything else the command has words of its own.
+
+use std::fmt::Debug;
+
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use crate::output::Output;
+
+/// Runs `work`, and prints warnings meanwhile. The session's thread only sends them, so a blocked terminal cannot stop it.
+pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> T {
+    let (sender, mut warnings) = unbounded_channel();
+    let wanted = Targets::new().with_target("tenure::reach::warnings", Level::WARN);
+    tracing_subscriber::registry().with(Forward(sender)).with(wanted).init();
+    tokio::pin!(work);
+    loop {
+        tokio::select! {
+            biased;
+            Some(warning) = warnings.recv() => output.note(warning),
+            done = &mut work => return done,
+        }
+    }
+}
+
+struct Forward(UnboundedSender<String>);
+
+impl<S: Subscriber> Layer<S> for Forward {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            if field.name() == "message" {
+                // The command may have ended.
+                let _ = self.0.send(format!("{value:?}"));
+            }
+        });
+    }
+}

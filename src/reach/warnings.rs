@@ -1,0 +1,42 @@
+//! Warns that etcd cannot be reached: where, why, and what follows. The command prints the events of this module.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::error::{Error, code, has_hint};
+
+/// How long a session may take to open before it says why.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// Warns once while a session with patience waits for etcd: after a second, or as soon as a setting seems to be wrong.
+pub(crate) struct Opening {
+    reason: watch::Sender<String>,
+}
+
+impl Opening {
+    pub(crate) fn begin(endpoints: &str, patience: Option<Duration>) -> Self {
+        let (reason, mut last) = watch::channel(at(endpoints, "no answer"));
+        if let Some(patience) = patience {
+            tokio::spawn(async move {
+                if let Ok(Err(_)) = timeout(QUIET, last.wait_for(|reason| has_hint(reason))).await {
+                    // The wait is over.
+                    return;
+                }
+                let reason = last.borrow().clone();
+                tracing::warn!("{reason}; trying for up to {patience:?}");
+            });
+        }
+        Self { reason }
+    }
+
+    /// Records why a try has failed.
+    pub(crate) fn failed(&self, error: &Error) {
+        self.reason.send_replace(error.to_string());
+    }
+}
+
+fn at(endpoints: &str, reason: &str) -> String {
+    Error::told(code::UNAVAILABLE, reason).at(endpoints).to_string()
+}
