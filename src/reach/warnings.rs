@@ -1,5 +1,6 @@
 //! Warns that etcd cannot be reached: where, why, and what follows. The command prints the events of this module.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -34,6 +35,25 @@ impl Opening {
     /// Records why a try has failed.
     pub(crate) fn failed(&self, error: &Error) {
         self.reason.send_replace(error.to_string());
+    }
+}
+
+/// Why the last renewal of a lease has failed. `None` if it has succeeded, or has no answer yet.
+#[derive(Default)]
+pub(crate) struct RenewalFailure(Mutex<Option<String>>);
+
+impl RenewalFailure {
+    pub(crate) fn set(&self, reason: Option<String>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+
+    /// Warns that the lease is in jeopardy, with the time that is `left` until its deadline.
+    pub(crate) fn warn(&self, endpoints: &str, left: Duration) {
+        let reason = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reason = at(endpoints, reason.as_deref().unwrap_or("no answer, or this process was paused"));
+        tracing::warn!(
+            "renewals are failing: {reason}; unless one succeeds, all locks and leaderships are lost in {left:.1?}"
+        );
     }
 }
 

@@ -15,6 +15,7 @@ use super::requests::Requests;
 use super::{renewal_streams, renewal_times};
 use crate::clock::{Deadline, Moment, nap};
 use crate::error::{Error, Loss, Result, Verdict, is_granted_before, verdict};
+use crate::reach::warnings::RenewalFailure;
 use crate::retry;
 use etcd_client::{self, LeaseGrantOptions};
 
@@ -50,11 +51,12 @@ impl Drop for Keeper {
 pub(super) async fn run(keeper: &Keeper, mut lease: Arc<Lease>) {
     let core = &keeper.core;
     loop {
+        let failure = RenewalFailure::default();
         let loss = tokio::select! {
             biased;
             () = core.closing.cancelled() => Loss::Closed,
-            loss = watchdog(core, &lease) => loss,
-            loss = renewal_streams::renew(core, &keeper.requests, &lease) => loss,
+            loss = watchdog(keeper, &lease, &failure) => loss,
+            loss = renewal_streams::renew(core, &keeper.requests, &lease, &failure) => loss,
         };
         lease.end(loss);
         core.set_health(Health::Lost(loss));
@@ -111,7 +113,7 @@ async fn grant(keeper: &Keeper) -> Option<Arc<Lease>> {
 }
 
 /// Reports jeopardy, and the deadline when it passes.
-async fn watchdog(core: &Core, lease: &Lease) -> Loss {
+async fn watchdog(Keeper { core, requests }: &Keeper, lease: &Lease, failure: &RenewalFailure) -> Loss {
     loop {
         if let Some(loss) = lease.loss() {
             return loss;
@@ -122,6 +124,9 @@ async fn watchdog(core: &Core, lease: &Lease) -> Loss {
             core.set_health(Health::Safe);
             jeopardy
         } else {
+            if core.health.borrow().is_safe() {
+                failure.warn(&requests.endpoints, deadline.since(now));
+            }
             core.set_health(Health::Jeopardy(Deadline(deadline)));
             deadline
         };

@@ -19,6 +19,7 @@ use super::requests::Requests;
 use crate::clock::{Moment, nap};
 use crate::error::{Loss, Verdict, explain, verdict};
 use crate::printable::printable;
+use crate::reach::warnings::RenewalFailure;
 use crate::{retry, telemetry};
 use etcd_client::Error;
 
@@ -35,10 +36,10 @@ enum End {
 }
 
 /// Renews a lease until it is lost.
-pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease) -> Loss {
+pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> Loss {
     let delays = || retry::delays_up_to(lease.ttl / 20);
     let mut pauses = delays();
-    let mut streams = vec![stream(core, requests, lease).boxed()];
+    let mut streams = vec![stream(core, requests, lease, failure).boxed()];
     loop {
         let silence = renewal_times::silence(lease.sent(), lease.ttl, streams.len());
         let left = silence.map_or(lease.ttl, |silence| silence.since(Moment::now()));
@@ -54,26 +55,27 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease) -> Lo
             Some(End::Broken { why, renewed }) => {
                 telemetry::renewal_failed();
                 tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
+                failure.set(Some(why));
                 if renewed {
                     pauses = delays();
                 }
                 let pause = pauses.next();
                 let again: BoxFuture<'_, End> = Box::pin(async move {
                     sleep(pause).await;
-                    stream(core, requests, lease).await
+                    stream(core, requests, lease, failure).await
                 });
                 streams.push(again);
             }
             Some(End::Overtaken) => {}
             None if silence.is_some_and(|silence| silence <= Moment::now()) => {
-                streams.push(stream(core, requests, lease).boxed())
+                streams.push(stream(core, requests, lease, failure).boxed())
             }
             None => {}
         }
     }
 }
 
-async fn stream(core: &Core, requests: &Requests, lease: &Lease) -> End {
+async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> End {
     let mut client = requests.client.lease_client();
     let mut last = Moment::now();
     let mut unanswered = VecDeque::from([last]);
@@ -92,6 +94,7 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease) -> End {
         };
         telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
         lease.renewed(sent);
+        failure.set(None);
         if Moment::now() < renewal_times::jeopardy(lease.sent(), lease.ttl) {
             core.set_health(Health::Safe);
         }
@@ -137,7 +140,7 @@ async fn broken(core: &Core, requests: &Requests, lease: &Lease, error: Error, r
         }
         _ => {}
     }
-    End::Broken { why: error.to_string(), renewed }
+    End::Broken { why: explain(&error), renewed }
 }
 
 /// Returns why etcd does not know the lease on a new stream: an operator has revoked it, or the history was rewound. A

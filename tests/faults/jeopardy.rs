@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::common::log::Log;
 use crate::common::proxy::Mode;
 use crate::common::{Detour, TestResult, World, equals, on_etcd, soon, until};
-use tenure::{Health, Session};
+use tenure::{Health, Session, SessionBuilder};
 use tokio_util::sync::CancellationToken;
 
 /// It is in jeopardy after 8 s, and lost after 11.76 s.
@@ -93,4 +94,18 @@ async fn work_under_a_lock_and_a_job_begin_when_renewals_pass() -> TestResult {
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn the_warning_names_the_endpoint_the_cause_and_what_follows() -> TestResult {
+    let etcd = tenure::testing::Etcd::start().await?;
+    let log = Log::default();
+    let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
+    let session = SessionBuilder::connect(etcd.endpoints()).ttl(Duration::from_secs(6)).open().await?;
+    etcd.stop(0).await?;
+    soon("renewals fail", session.health().wait_for(|health| !health.is_safe())).await?;
+    let logged = String::from_utf8(log.0.lock().unwrap().clone())?;
+    let cause = format!("renewals are failing: etcd at {}: connection refused; ", etcd.endpoints()[0]);
+    assert!(logged.contains(&cause) && logged.contains("all locks and leaderships are lost in"), "{logged}");
+    Ok(())
 }
