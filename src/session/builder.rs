@@ -303,6 +303,9 @@ impl SessionBuilder {
                 tokio::spawn(async move { renewal::run(&keeper, lease).await });
             }
         }
+        if cfg!(feature = "metrics") {
+            tokio::spawn(health::report(core.health.subscribe()));
+        }
         tokio::spawn(watch::stream::run(core.clone()));
         if let Some(direct) = direct {
             tokio::spawn(direct::socket::run(core.clone(), direct));
