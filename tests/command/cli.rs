@@ -26,21 +26,21 @@ pub(crate) fn program(program: &str, world: &World, args: &[&str]) -> Command {
     command
 }
 
-fn tenure(world: &World, args: &[&str]) -> Command {
+pub(crate) fn tenure(world: &World, args: &[&str]) -> Command {
     program(env!("CARGO_BIN_EXE_tenure"), world, args)
 }
 
 /// Runs it to its end.
-async fn output(mut command: Command) -> TestResult<Output> {
+pub(crate) async fn output(mut command: Command) -> TestResult<Output> {
     Ok(soon("it ends", command.output()).await?)
 }
 
-async fn code(world: &World, args: &[&str]) -> TestResult<(Option<i32>, String)> {
+pub(crate) async fn code(world: &World, args: &[&str]) -> TestResult<(Option<i32>, String)> {
     let output = output(tenure(world, args)).await?;
     Ok((output.status.code(), String::from_utf8(output.stderr)?))
 }
 
-async fn json_of(world: &World, args: &[&str]) -> TestResult<Value> {
+pub(crate) async fn json_of(world: &World, args: &[&str]) -> TestResult<Value> {
     let output = output(tenure(world, args)).await?;
     assert!(output.status.success(), "{output:?}");
     Ok(serde_json::from_slice(&output.stdout)?)
@@ -70,7 +70,7 @@ impl Running {
         Ok(line.ok_or("it ended")?)
     }
 
-    async fn signal(&self, signal: &str) -> TestResult {
+    pub(crate) async fn signal(&self, signal: &str) -> TestResult {
         let pid = self.child.id().ok_or("it ended")?.to_string();
         assert!(Command::new("kill").args([signal, &pid]).status().await?.success());
         Ok(())

@@ -10,5 +10,6 @@ mod examples;
 mod operations;
 mod permissions;
 mod serve;
+mod shown;
 mod terminal;
 mod top;

@@ -103,7 +103,7 @@ pub(crate) async fn partitions(common: &Common, name: &str, output: Output) -> R
         }
         let mut table = Table::new(["PARTITION", "HELD BY", "TOKEN", "MOVING TO", "VALUE"]);
         for share in session.partitions(name, count).assignment().await.map_err(failed)?.iter().map(Share::from) {
-            let Share { partition, holder, token, next, value } = &share;
+            let Share { partition, holder, token, next, value, .. } = &share;
             let dash = |text: Option<&str>| text.unwrap_or("-").to_owned();
             let token = token.map(|token| token.to_string());
             let value = value.as_deref().unwrap_or_default().to_owned();

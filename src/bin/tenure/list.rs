@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::args::Common;
 use crate::failure::{Exit, Failure};
 use crate::live::model::Model;
-use crate::output::{Output, Table};
+use crate::output::{Output, Table, base64_unless_text, with_field};
 use crate::queues::{Place, Queue, Sessions};
 use crate::reader::Reader;
 
@@ -80,7 +80,7 @@ pub(crate) fn queues(model: &Model) -> Vec<Value> {
 pub(crate) fn object(place: &Place, sessions: &Sessions, lease: Option<(Duration, Duration)>) -> Value {
     let waiter = &place.waiter;
     let since = waiter.since().and_then(|since| since.duration_since(UNIX_EPOCH).ok());
-    json!({
+    let object = json!({
         "holds": place.holds,
         "identity": sessions.identity(place),
         "kind": place.kind(),
@@ -93,5 +93,6 @@ pub(crate) fn object(place: &Place, sessions: &Sessions, lease: Option<(Duration
         "permits": waiter.permits(),
         "capacity": waiter.capacity(),
         "value": place.value,
-    })
+    });
+    with_field(object, "value_base64", base64_unless_text(waiter.value()).filter(|_| place.value.is_some()))
 }

@@ -7,7 +7,7 @@ use tokio_stream::StreamExt as _;
 use crate::args::Common;
 use crate::connect;
 use crate::failure::{Exit, Failure, OTHER};
-use crate::output::Output;
+use crate::output::{Output, base64_unless_text, with_field};
 use crate::signals::{ENDING, Signals};
 
 pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
@@ -23,13 +23,12 @@ pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Resu
             match seen.map_err(failed)? {
                 Observation::Leader(leader) => {
                     let (value, token) = (String::from_utf8_lossy(leader.value()), leader.token());
-                    output.line(
-                        format_args!("leader {name} token {token}: {value}"),
-                        &json!({
-                            "event": "leader", "name": name, "value": value, "key": leader.key(),
-                            "token": i64::from(token), "lease": format!("{:x}", leader.lease()),
-                        }),
-                    )?;
+                    let object = json!({
+                        "event": "leader", "name": name, "value": value, "key": leader.key(),
+                        "token": i64::from(token), "lease": format!("{:x}", leader.lease()),
+                    });
+                    let object = with_field(object, "value_base64", base64_unless_text(leader.value()));
+                    output.line(format_args!("leader {name} token {token}: {value}"), &object)?;
                 }
                 _ => output.line(format_args!("vacant {name}"), &json!({ "event": "vacant", "name": name }))?,
             }

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::io::{self, ErrorKind, Write as _};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tenure::{Loss, Revocation};
 
@@ -122,6 +123,19 @@ pub(crate) fn describe(told: HoldEvent, hold: &Hold) -> (String, Value) {
         text = format!("{event} {name}: {why}");
     }
     (text, object)
+}
+
+/// Returns the field `value_base64`, which a value has only if it is no text. JSON has no bytes.
+pub(crate) fn base64_unless_text(value: &[u8]) -> Option<String> {
+    str::from_utf8(value).is_err().then(|| BASE64_STANDARD.encode(value))
+}
+
+/// Adds a field to an object, if there is a value for it.
+pub(crate) fn with_field(mut object: Value, field: &str, value: Option<String>) -> Value {
+    if let Some(value) = value {
+        object[field] = value.into();
+    }
+    object
 }
 
 /// Escapes control characters that are allowed in JSON, such as U+009B.

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tenure::{Assignment, Kind, MemberInfo, Waiter};
 
 use crate::live::model::Model;
+use crate::output::base64_unless_text;
 use crate::queues::Place;
 
 /// How many partitions are listed at most. Other clients write the number.
@@ -21,6 +22,8 @@ pub(crate) struct Member<'a> {
     pub(crate) lease: String,
     pub(crate) key: &'a str,
     pub(crate) value: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
 }
 
 impl<'a> From<&'a MemberInfo> for Member<'a> {
@@ -31,6 +34,7 @@ impl<'a> From<&'a MemberInfo> for Member<'a> {
             lease: format!("{:x}", member.lease()),
             key: member.key(),
             value: String::from_utf8_lossy(member.value()),
+            value_base64: base64_unless_text(member.value()),
         }
     }
 }
@@ -43,6 +47,7 @@ impl<'a> From<&'a Waiter> for Member<'a> {
             lease: format!("{:x}", member.lease()),
             key: member.key(),
             value: String::from_utf8_lossy(member.value()),
+            value_base64: base64_unless_text(member.value()),
         }
     }
 }
@@ -58,6 +63,8 @@ pub(crate) struct Share<'a> {
     pub(crate) next: Option<&'a str>,
     /// What the holder has to say of itself.
     pub(crate) value: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
 }
 
 impl<'a> From<&'a Assignment> for Share<'a> {
@@ -68,6 +75,7 @@ impl<'a> From<&'a Assignment> for Share<'a> {
             token: partition.token().map(i64::from),
             next: partition.next().map(MemberInfo::identity),
             value: partition.holder().map(|holder| String::from_utf8_lossy(holder.value())),
+            value_base64: partition.holder().and_then(|holder| base64_unless_text(holder.value())),
         }
     }
 }
@@ -93,6 +101,7 @@ pub(crate) fn of_group(model: &Model, name: &str) -> Value {
             token: places.first().map(|place| i64::from(place.waiter.token())),
             next: next.map(Waiter::identity),
             value: holder.map(|holder| String::from_utf8_lossy(holder.value())),
+            value_base64: holder.and_then(|holder| base64_unless_text(holder.value())),
         }
     };
     json!({
