@@ -23,3 +23,16 @@ async fn a_value_that_is_no_text_comes_with_its_bytes() -> TestResult {
     })
     .await
 }
+
+#[tokio::test]
+async fn show_ignores_a_slash_at_the_end_unless_a_name_has_it() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let short = session.mutex("name").lock().await?;
+        assert_eq!(json_of(world, &["--json", "show", "name/"]).await?[0]["key"], short.key());
+        let exact = session.mutex("name/").lock().await?;
+        assert_eq!(json_of(world, &["--json", "show", "name/"]).await?[0]["key"], exact.key());
+        Ok(session.close().await?)
+    })
+    .await
+}

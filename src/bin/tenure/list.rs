@@ -31,7 +31,15 @@ pub(crate) async fn ls(common: &Common, prefix: &str, output: Output) -> Result<
 
 pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;
-    let (queue, sessions) = (reader.queue(name.to_owned()).await?, reader.sessions().await);
+    let (mut queue, sessions) = (reader.queue(name.to_owned()).await?, reader.sessions().await);
+    // etcdctl lists a queue by its prefix, so people add the slash.
+    if let Some(short) = name.strip_suffix('/').filter(|_| queue.places().is_empty())
+        && let Ok(other) = reader.queue(short.to_owned()).await
+        && !other.places().is_empty()
+    {
+        output.note(format_args!("{name}: nobody holds it and nobody waits; showing {short}"));
+        queue = other;
+    }
     let mut table = Table::new(["", "IDENTITY", "KIND", "TOKEN", "SINCE", "LEASE", "REMAINING", "VALUE"]);
     for place in queue.places() {
         let lease = match place.waiter.lease() {
