@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use tenure::{Error, Health, Result, Session};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::ahead::ahead;
 use crate::args::{Common, Elect, Lock, MIN_TTL_OF_COMMAND, Once};
 use crate::connect;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
@@ -209,17 +210,6 @@ async fn wait(
             let ahead = timeout(LATER, ahead(session, name)).await.unwrap_or_default();
             Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))
         }
-    }
-}
-
-/// Returns who holds the lock, if etcd tells.
-async fn ahead(session: &Session, name: &str) -> String {
-    let queue = session.mutex(name).queue().await.unwrap_or_default();
-    let others: Vec<_> = queue.iter().filter(|waiter| waiter.lease() != session.lease_id()).collect();
-    match others.as_slice() {
-        [] => String::new(),
-        [first] => format!(": held by {}", first.identity()),
-        [first, rest @ ..] => format!(": held by {}, {} more in the queue", first.identity(), rest.len()),
     }
 }
 

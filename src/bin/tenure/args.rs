@@ -9,7 +9,7 @@ use tenure::FencingToken;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::options::{HoldOptions, Patience, duration, namespace};
+use crate::options::{HoldOptions, Patience, Scope, duration, namespace};
 
 /// What `--help` prints after the options.
 const REFERENCE: &str = include_str!("help/reference.txt");
@@ -148,11 +148,7 @@ pub(crate) enum Request {
     /// List the names that somebody holds or waits for
     ///
     /// NAME/* stands for all partitions of NAME. With --json each partition is listed.
-    Ls {
-        /// Only names that begin with this.
-        #[arg(default_value = "", hide_default_value = true)]
-        prefix: String,
-    },
+    Ls(Scope),
     /// Show who holds a name and who waits for it, in order
     ///
     /// Prints for each its identity, fencing token, lease, the time left on the lease, the kind of lock, and how long ago it
@@ -210,16 +206,14 @@ pub(crate) struct Serve {
     /// The address and port to listen on.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9460")]
     pub(crate) listen: SocketAddr,
-    /// Only names that begin with this.
-    #[arg(default_value = "", hide_default_value = true)]
-    pub(crate) prefix: String,
+    #[command(flatten)]
+    pub(crate) scope: Scope,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Top {
-    /// Only names that begin with this.
-    #[arg(default_value = "", hide_default_value = true)]
-    pub(crate) prefix: String,
+    #[command(flatten)]
+    pub(crate) scope: Scope,
     /// With --json: stop after N documents.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) count: Option<u64>,

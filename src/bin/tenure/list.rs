@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::args::Common;
 use crate::failure::{Exit, Failure};
 use crate::live::model::Model;
+use crate::options::Scope;
 use crate::output::{Output, Table, base64_unless_text, with_field};
 use crate::queues::{Place, Queue, Sessions};
 use crate::reader::Reader;
@@ -14,15 +15,18 @@ use crate::reader::Reader;
 /// If a lease lives for so long, a crash of its owner blocks everybody behind it for hours.
 const LONG: Duration = Duration::from_secs(3_600);
 
-pub(crate) async fn ls(common: &Common, prefix: &str, output: Output) -> Result<Exit, Failure> {
+pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;
     let mut model = Model::new(&reader.namespace, Instant::now());
-    model.read(reader.all(prefix).await?);
+    model.read(reader.all(scope).await?);
     let mut table = Table::new(["NAME", "KIND", "HOLDERS", "WAITING", "HELD BY"]);
     for listed in model.listed() {
         let by = listed.identities(&model.sessions).collect::<Vec<_>>().join(" ");
         let (holding, waiting) = (listed.holding().to_string(), listed.waiting().to_string());
         table.line([listed.name.to_string(), listed.kind().to_owned(), holding, waiting, by]);
+        if let Some(warning) = listed.without_lease().find_map(Place::warning) {
+            output.note(format_args!("{}: {warning}", listed.name));
+        }
     }
     // A program gets every partition.
     queues(&model).into_iter().for_each(|queue| table.object(queue));
@@ -39,6 +43,10 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
     {
         output.note(format_args!("{name}: nobody holds it and nobody waits; showing {short}"));
         queue = other;
+    }
+    let queue = queue.declared();
+    if let Some(warning) = queue.warning() {
+        output.note(format_args!("{}: {warning}", queue.name));
     }
     let mut table = Table::new(["", "IDENTITY", "KIND", "TOKEN", "SINCE", "LEASE", "REMAINING", "VALUE"]);
     for place in queue.places() {
@@ -57,7 +65,7 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
         table.row(
             [
                 if place.holds { "*" } else { "" }.to_owned(),
-                sessions.identity(place).to_owned(),
+                sessions.label(place).to_owned(),
                 place.wish(),
                 place.waiter.token().to_string(),
                 since.unwrap_or_else(dash),
@@ -102,5 +110,6 @@ pub(crate) fn object(place: &Place, sessions: &Sessions, lease: Option<(Duration
         "capacity": waiter.capacity(),
         "value": place.value,
     });
+    let object = with_field(object, "remove", place.removal());
     with_field(object, "value_base64", base64_unless_text(waiter.value()).filter(|_| place.value.is_some()))
 }

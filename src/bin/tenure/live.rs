@@ -13,6 +13,7 @@ use self::follow::News;
 use self::model::Model;
 use crate::args::Common;
 use crate::failure::Failure;
+use crate::options::Scope;
 use crate::reader::Reader;
 
 /// How many changes may wait until the model takes them in.
@@ -34,12 +35,13 @@ pub(crate) struct Live {
 }
 
 impl Live {
-    pub(crate) async fn start(common: &Common, prefix: &str) -> Result<Self, Failure> {
+    pub(crate) async fn start(common: &Common, scope: &Scope) -> Result<Self, Failure> {
         let reader = Reader::connect(common).await?;
-        let snapshot = reader.all(prefix).await?;
+        let snapshot = reader.all(scope).await?;
         let (sender, news) = channel(NEWS);
-        spawn_local(follow::follow(reader.clone(), prefix.to_owned(), snapshot.revision, sender.clone()));
+        spawn_local(follow::follow(reader.clone(), scope.clone(), snapshot.revision, sender.clone()));
         let mut model = Model::new(&reader.namespace, Instant::now());
+        model.is_all_queues = scope.all;
         model.read(snapshot);
         Ok(Self { model, reader, news, sender, away: None, asking: false })
     }

@@ -8,6 +8,7 @@
 compile_error!("the command needs a Unix, for process groups and signals");
 
 mod acquire;
+mod ahead;
 mod args;
 mod child;
 mod connect;
@@ -77,7 +78,7 @@ fn main() -> ExitCode {
                 Request::Join(join) => group::join(&common, join, output).await,
                 Request::Members { name, watch } => group::members(&common, &name, watch, output).await,
                 Request::Partitions { name } => group::partitions(&common, &name, output).await,
-                Request::Ls { prefix } => list::ls(&common, &prefix, output).await,
+                Request::Ls(scope) => list::ls(&common, &scope, output).await,
                 Request::Show { name } => list::show(&common, &name, output).await,
                 Request::Serve(serve) => serve::serve(&common, serve, output).await,
                 Request::Top(top) => top::top(&common, top, output).await,

@@ -1,9 +1,20 @@
-//! The options that the commands share which hold something.
+//! The options that several commands share.
 
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+
+/// Which names to list.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Scope {
+    /// Only names that begin with this.
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    /// List every key that would block a lock, also if nobody waits. Use it if no other data is stored below the prefix.
+    #[arg(long)]
+    pub(crate) all: bool,
+}
 
 /// How long to wait for the lock.
 #[derive(Debug, Args)]

@@ -13,6 +13,9 @@ const SESSION: &str = "~session";
 /// The kind of the lock of a partition.
 pub(crate) const PARTITION: &str = "partition";
 
+/// More numbered keys without a lease than this, below one name, are taken for other data.
+const BY_HAND: usize = 3;
+
 /// One entry of a queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
@@ -38,6 +41,34 @@ impl Place {
             member: member_of(&waiter),
             waiter,
         }
+    }
+
+    /// Whether it has no lease, and a number as the last part of its key, as entries do: `0`, or a former lease.
+    fn is_by_hand(&self) -> bool {
+        let key = self.waiter.key();
+        let is_number = key.rsplit('/').next().is_some_and(|tail| tail.parse::<u64>().is_ok());
+        let is_lease = i64::from_str_radix(lease_of(key), 16).is_ok_and(|lease| lease > u32::MAX.into());
+        self.waiter.lease() == 0 && (is_number || is_lease)
+    }
+
+    /// For a key without a lease: the command that removes it, safe to paste into a shell.
+    pub(crate) fn removal(&self) -> Option<String> {
+        let key = Some(self.waiter.key()).filter(|_| self.waiter.lease() == 0)?;
+        let is_plain =
+            !key.starts_with('-') && key.chars().all(|letter| letter.is_alphanumeric() || "/-_.".contains(letter));
+        Some(if is_plain {
+            format!("etcdctl del {key}")
+        } else {
+            format!("etcdctl del -- '{}'", key.replace('\'', r"'\''"))
+        })
+    }
+
+    /// For a key without a lease: what that means, and what to do.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let (key, removal) = (self.waiter.key(), self.removal()?);
+        Some(format!(
+            "the key {key} has no lease: it does not expire, and blocks this name; if nobody needs it: {removal}"
+        ))
     }
 
     pub(crate) fn kind(&self) -> &'static str {
@@ -90,15 +121,29 @@ pub(crate) struct Queue {
     holding: usize,
     /// Counted, so that large directories of other keys cost nothing.
     standing: usize,
+    /// The user says that this is a queue, whatever its keys are.
+    pub(crate) is_declared: bool,
 }
 
 impl Queue {
     pub(crate) fn new(name: String, mut places: Vec<Place>) -> Self {
         places.sort_unstable_by_key(|place| place.waiter.token());
         let standing = places.iter().filter(|place| place.stands).count();
-        let mut queue = Self { name, places, holding: 0, standing };
+        let mut queue = Self { name, places, holding: 0, standing, is_declared: false };
         queue.settle();
         queue
+    }
+
+    /// Takes it for a queue, whatever its keys are.
+    pub(crate) fn declared(mut self) -> Self {
+        self.is_declared = true;
+        self.settle();
+        self
+    }
+
+    /// Warns of the first key without a lease.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.places.iter().find_map(Place::warning)
     }
 
     pub(crate) fn places(&self) -> &[Place] {
@@ -122,9 +167,11 @@ impl Queue {
         self.places.first().map_or("-", Place::kind)
     }
 
-    /// Returns whether this is a queue, and not a directory of other keys.
+    /// Returns whether this is a queue, and not a directory of other keys. While nobody waits, only the names of the keys
+    /// tell the two apart.
     pub(crate) fn is_one(&self) -> bool {
-        self.standing > 0
+        let is_by_hand = || self.places.len() <= BY_HAND && self.places.iter().all(Place::is_by_hand);
+        !self.places.is_empty() && (self.standing > 0 || self.is_declared || is_by_hand())
     }
 
     /// Adds a key that was written. It stays at the back until [`settle`](Self::settle).
@@ -207,6 +254,11 @@ impl Sessions {
         if let Some(lease) = session_of(key) {
             self.0.remove(&lease);
         }
+    }
+
+    /// Returns what people read as its identity.
+    pub(crate) fn label<'a>(&'a self, place: &'a Place) -> &'a str {
+        if place.waiter.lease() == 0 { "(key without a lease)" } else { self.identity(place) }
     }
 
     /// Returns its identity: from its own key, from its session's key, or the last part of its key.

@@ -12,6 +12,7 @@ use tenure::{Viewer, Waiter};
 use crate::args::Common;
 use crate::connect;
 use crate::failure::{Failure, UNREACHABLE};
+use crate::options::Scope;
 use crate::queues::{Place, Queue, Room, Sessions, Snapshot};
 
 /// How many keys a request asks for.
@@ -42,8 +43,8 @@ impl Reader {
         Ok(Self { client, viewer, limit, endpoints, namespace })
     }
 
-    /// Returns all queues whose name begins with `prefix`. Directories of other keys are counted only.
-    pub(crate) async fn all(&self, prefix: &str) -> Result<Snapshot, Failure> {
+    /// Returns all queues in the scope. Directories of other keys are counted only.
+    pub(crate) async fn all(&self, Scope { prefix, all }: &Scope) -> Result<Snapshot, Failure> {
         let (keys, revision) = self.range(&format!("{}{prefix}", self.namespace), Values::Leave).await?;
         let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
         for kv in &keys {
@@ -52,7 +53,15 @@ impl Reader {
             }
         }
         let queues = places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places));
-        let read = |queue: Queue| async { if queue.is_one() { self.queue(queue.name).await } else { Ok(queue) } };
+        let read = |queue: Queue| async {
+            if *all {
+                self.queue(queue.name).await.map(Queue::declared)
+            } else if queue.is_one() {
+                self.queue(queue.name).await
+            } else {
+                Ok(queue)
+            }
+        };
         let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
         Ok(Snapshot { revision, queues, sessions: self.sessions().await })
     }

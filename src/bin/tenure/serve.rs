@@ -48,7 +48,7 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
     let listener = listener.map_err(|error| Failure::new(OTHER, format_args!("{}: {error}", serve.listen)))?;
     let address = listener.local_addr()?;
     let mut live = tokio::select! {
-        live = Live::start(common, &serve.prefix) => live?,
+        live = Live::start(common, &serve.scope) => live?,
         signal = signals.next() => return Ok(Exit::by(signal)),
     };
     if !address.ip().is_loopback() {

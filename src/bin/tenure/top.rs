@@ -54,11 +54,11 @@ fn check(top: &Top, output: Output) -> Result<(), Failure> {
 async fn watch(common: &Common, top: Top, output: Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(&ENDING)?;
     let live = tokio::select! {
-        live = Live::start(common, &top.prefix) => live?,
+        live = Live::start(common, &top.scope) => live?,
         signal = signals.next() => return Ok(Exit::by(signal)),
     };
     match output {
-        Output::Text => show(live, &top.prefix, signals).await,
+        Output::Text => show(live, &top.scope.prefix, signals).await,
         Output::Json => print(live, top.count, signals, output).await,
     }
 }

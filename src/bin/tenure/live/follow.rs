@@ -6,6 +6,7 @@ use tenure::etcd_client::{Error, Event, WatchResponse, WatchStream};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
+use crate::options::Scope;
 use crate::queues::{Sessions, Snapshot};
 use crate::reader::Reader;
 
@@ -26,15 +27,15 @@ pub(crate) enum News {
     Leases(Vec<(i64, Option<(Duration, Duration)>)>),
 }
 
-/// Follows `prefix` from what was read at `revision` on, for as long as somebody listens.
-pub(crate) async fn follow(reader: Reader, prefix: String, mut revision: i64, news: Sender<News>) {
+/// Follows `scope` from what was read at `revision` on, for as long as somebody listens.
+pub(crate) async fn follow(reader: Reader, scope: Scope, mut revision: i64, news: Sender<News>) {
     let mut pause = PAUSES[0];
     while !news.is_closed() {
-        let why = watch(&reader, &prefix, revision, &news).await;
+        let why = watch(&reader, &scope.prefix, revision, &news).await;
         let _ = news.send(News::Away(why)).await;
         loop {
             sleep(pause).await;
-            match reader.all(&prefix).await {
+            match reader.all(&scope).await {
                 Ok(snapshot) => {
                     (revision, pause) = (snapshot.revision, PAUSES[0]);
                     let _ = news.send(News::Read(snapshot)).await;

@@ -21,6 +21,8 @@ const LEASE_KEPT: Duration = Duration::from_secs(600);
 
 pub(crate) struct Model {
     namespace: String,
+    /// Every key counts as an entry of a queue.
+    pub(crate) is_all_queues: bool,
     names: BTreeMap<String, Name>,
     pub(crate) sessions: Sessions,
     leases: HashMap<i64, Lease>,
@@ -72,6 +74,12 @@ impl<'a> Listed<'a> {
         self.names.iter().flat_map(|name| name.queue.places())
     }
 
+    /// Returns the entries without a lease. Other data below a name that was a queue a moment ago does not count.
+    pub(crate) fn without_lease(&self) -> impl Iterator<Item = &'a Place> {
+        let queues = self.names.iter().map(|name| &name.queue).filter(|queue| queue.is_one());
+        queues.flat_map(Queue::places).filter(|place| place.waiter.lease() == 0)
+    }
+
     pub(crate) fn holders(&self) -> impl Iterator<Item = &'a Place> {
         self.names.iter().flat_map(|name| name.queue.holders())
     }
@@ -79,7 +87,7 @@ impl<'a> Listed<'a> {
     /// Who holds, each once.
     pub(crate) fn identities(&self, sessions: &'a Sessions) -> impl Iterator<Item = &'a str> {
         let mut seen = HashSet::new();
-        self.holders().map(|holder| sessions.identity(holder)).filter(move |identity| seen.insert(*identity))
+        self.holders().map(|holder| sessions.label(holder)).filter(move |identity| seen.insert(*identity))
     }
 
     pub(crate) fn holding(&self) -> usize {
@@ -110,6 +118,7 @@ impl Model {
     pub(crate) fn new(namespace: &str, now: Instant) -> Self {
         Self {
             namespace: namespace.to_owned(),
+            is_all_queues: false,
             names: BTreeMap::new(),
             sessions: Sessions::default(),
             leases: HashMap::new(),
@@ -166,6 +175,7 @@ impl Model {
                 if entry.queue.name.is_empty() {
                     name.clone_into(&mut entry.queue.name);
                 }
+                entry.queue.is_declared = self.is_all_queues;
                 entry.queue.put(Place::new(Waiter::from(kv)));
                 return Some(name.to_owned());
             }

@@ -27,6 +27,7 @@ type Gauges = Family<Labels, Gauge<f64, AtomicU64>>;
 struct Sum {
     holders: usize,
     waiters: usize,
+    without_lease: usize,
     hold_age: f64,
     oldest_wait: f64,
     handoffs: f64,
@@ -39,6 +40,7 @@ impl Sum {
         let last: u64 = points.iter().rev().take(MINUTE).sum();
         self.holders += row.holding;
         self.waiters += row.waiting;
+        self.without_lease += row.without_lease;
         self.hold_age = self.hold_age.max(row.held.map_or(0.0, |held| age(held.since)));
         self.oldest_wait = self.oldest_wait.max(row.waiting_since.map_or(0.0, age));
         self.handoffs += last as f64 / 60.0;
@@ -79,6 +81,7 @@ pub(super) fn render(shown: &Shown) -> String {
     };
     gauge("holders", "Holders of locks, elections and permits", |sum| sum.holders as f64);
     gauge("waiters", "Waiters in queues", |sum| sum.waiters as f64);
+    gauge("keys_without_lease", "Keys in queues that never expire", |sum| sum.without_lease as f64);
     gauge("hold_age_seconds", "Age of the oldest hold", |sum| sum.hold_age);
     gauge("oldest_wait_seconds", "How long the first waiter has waited, by its own clock", |sum| sum.oldest_wait);
     gauge("handoffs_per_second", "Hand-offs per second, the mean of the last minute", |sum| sum.handoffs);

@@ -53,6 +53,7 @@ pub(crate) struct Row {
     /// When the oldest waiter asked, in seconds since 1970.
     pub(crate) waiting_since: Option<u64>,
     pub(crate) waiting: usize,
+    pub(crate) without_lease: usize,
     /// How many hand-offs there were since this program follows the name.
     pub(crate) handoffs: u64,
 }
@@ -244,6 +245,7 @@ impl Summary {
             held: held.min_by_key(|held| held.since),
             waiting_since: since.map(seconds),
             waiting: listed.waiting(),
+            without_lease: listed.without_lease().count(),
             handoffs: listed.total(),
         }
     }
@@ -251,8 +253,8 @@ impl Summary {
     /// What an operator should know of a name.
     fn judge(&self, listed: &Listed<'_>, row: &Row, model: &Model, now: SystemTime, findings: &mut Vec<Finding>) {
         let mut find = |what: String| findings.push(Finding { name: row.name.clone(), what });
-        if let Some(place) = listed.places().find(|place| place.waiter.lease() == 0) {
-            find(format!("the key {} has no lease: it does not expire, and those behind it wait", place.waiter.key()));
+        if let Some(warning) = listed.without_lease().find_map(Place::warning) {
+            find(warning);
         }
         // Leaders and members stay for as long as they run, and partitions move many at once.
         let past = self.names.get(&row.name).filter(|_| row.group.is_none() && row.kind != "election");

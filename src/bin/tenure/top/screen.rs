@@ -122,12 +122,14 @@ impl Screen {
             let row = Row::new([
                 right((visible.start + at).to_string()),
                 Cell::from(if place.holds { "*" } else { "" }),
-                self.holder(model.sessions.identity(place).to_owned(), place.holds),
+                self.holder(model.sessions.label(place).to_owned(), place.holds),
                 Cell::from(printable(&place.wish()).into_owned()),
                 right(place.waiter.token().to_string()),
                 right(age(place, now)),
                 right(lease),
-                Cell::from(printable(place.value.as_deref().unwrap_or_default())),
+                Cell::from(
+                    printable(place.removal().as_deref().or(place.value.as_deref()).unwrap_or_default()).into_owned(),
+                ),
             ]);
             row.style(selected(at == cursor))
         });

@@ -152,9 +152,10 @@ async function details() {
   }
   fill($("#queue"), found, (entry) => {
     const since = entry.since && `${duration(now() - entry.since)} ago`;
-    const lease = entry.lease === "0" ? "none: it does not expire" : entry.lease;
+    const lease = entry.remove ? `none; to remove the key: ${entry.remove}` : entry.lease;
+    const who = entry.remove ? "(key without a lease)" : entry.identity;
     const left = entry.ttl && `${duration(entry.remaining)} of ${duration(entry.ttl)}`;
-    return [entry.holds ? "★" : "", entry.identity, entry.kind, entry.token, since, lease, left, entry.value];
+    return [entry.holds ? "★" : "", who, entry.kind, entry.token, since, lease, left, entry.value];
   });
 }
 

@@ -56,7 +56,8 @@ fn a_key_without_a_lease_is_reported() {
     let mut page = Page::new();
     page.model.apply(&[put("a/by-hand", "", 5), put("a/1-0", &says("one", "mutex"), 6)]);
     let findings = page.findings_after(0);
-    assert_eq!(findings, ["a: the key a/by-hand has no lease: it does not expire, and those behind it wait"]);
+    let finding = "a: the key a/by-hand has no lease: it does not expire, and blocks this name";
+    assert_eq!(findings, [format!("{finding}; if nobody needs it: etcdctl del a/by-hand")]);
 }
 
 #[test]
