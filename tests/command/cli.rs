@@ -728,7 +728,9 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
 
         assert_eq!(output(once("tuesday", "exit 7")).await?.status.code(), Some(7));
         assert_eq!(output(once("tuesday", &other.writes("again"))).await?.status.code(), Some(0));
-        let silent = output(once("tuesday", &other.writes("again"))).await?;
+        let skipped = output(once("tuesday", &other.writes("again"))).await?;
+        assert!(skipped.status.success() && skipped.stderr.starts_with(b"tenure: report: skipped"), "{skipped:?}");
+        let silent = output(tenure(world, &["once", "--quiet", "report", "tuesday", "--", "false"])).await?;
         assert_eq!((silent.status.code(), silent.stderr.len()), (Some(0), 0), "cron sends a mail for every line");
         assert_eq!(other.lines(), ["again"]);
 

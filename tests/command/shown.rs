@@ -1,9 +1,13 @@
 //! The command shows what is in etcd: keys without a lease, values that are no text, and whom it waits for.
 #![cfg(feature = "cli")]
 
+use std::process::Stdio;
+
 use super::cli::{Running, code, json_of, output, program, tenure};
-use crate::common::{TestResult, World, get, on_etcd, tools, until};
+use crate::common::{LONG, TestResult, World, get, on_etcd, soon, tools, until};
 use serde_json::{Value, json};
+use tenure::Session;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 #[tokio::test]
 async fn a_value_that_is_no_text_comes_with_its_bytes() -> TestResult {
@@ -85,6 +89,24 @@ async fn keys_that_may_be_other_data_are_listed_on_request_and_can_be_removed() 
             }
         }
         assert_eq!(world.keys("").await, [""; 0]);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_long_wait_is_explained_without_a_terminal() -> TestResult {
+    on_etcd(async |world: &World| {
+        let open = |identity| Session::builder(world.client()).ttl(LONG).identity(identity).open();
+        let (one, two) = (open("one").await?, open("two").await?);
+        let ahead = (one.mutex("name").lock().await?, two.mutex("name").enqueue().await?);
+        let mut child = tenure(world, &["lock", "name", "--", "true"]).stderr(Stdio::piped()).spawn()?;
+        let mut lines = BufReader::new(child.stderr.take().ok_or("it is piped")?).lines();
+        let said = soon("a line", lines.next_line()).await?;
+        assert_eq!(said.as_deref(), Some("tenure: name: waiting: held by one; waiting ahead: two"));
+        drop(ahead);
+        assert_eq!(soon("it ends", lines.next_line()).await?, None);
+        assert!(child.wait().await?.success());
         Ok(())
     })
     .await

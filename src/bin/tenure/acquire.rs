@@ -18,8 +18,9 @@ use crate::run;
 use crate::signals::{FORWARDED, Signals};
 use crate::terminal;
 
-/// If the wait takes longer, a message at the terminal says who holds the lock.
-const LONG: Duration = Duration::from_secs(1);
+/// If the wait takes longer, a message says who holds the lock: soon at a terminal, later in a log.
+const LONG_AT_TERMINAL: Duration = Duration::from_secs(1);
+const LONG: Duration = Duration::from_secs(5);
 
 /// The time that etcd has to answer, even if the user has set a shorter limit.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -176,8 +177,8 @@ async fn wait(
 ) -> Result<Option<Hold>, Failure> {
     let name = wish.name;
     let telling = async {
-        if stderr().is_terminal() {
-            sleep(LONG).await;
+        if !options.quiet {
+            sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG }).await;
             output.note(format_args!("{name}: waiting{}", ahead(session, name).await));
         }
         std::future::pending().await
@@ -199,9 +200,8 @@ async fn wait(
             Ok(Some(hold))
         }
         Waited::HasRun => {
-            // Silent under cron, which sends a mail for every line.
-            if stderr().is_terminal() {
-                output.note(format_args!("{name}: this slot has run before"));
+            if !options.quiet {
+                output.note(format_args!("{name}: skipped: this slot has run before"));
             }
             Ok(None)
         }

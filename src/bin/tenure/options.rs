@@ -42,6 +42,9 @@ pub(crate) struct HoldOptions {
     /// What to do if somebody asks to release the lock with `tenure revoke`.
     #[arg(long, value_enum, default_value_t = OnRevocation::Ignore)]
     pub(crate) on_revocation: OnRevocation,
+    /// Print nothing about a long wait or a skipped slot. For cron, which mails all output.
+    #[arg(long)]
+    pub(crate) quiet: bool,
     /// The command to run while the lock is held.
     #[arg(last = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
