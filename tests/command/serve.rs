@@ -28,8 +28,12 @@ struct Server {
 
 impl Server {
     async fn start(world: &World) -> TestResult<Self> {
+        Self::below(world, "").await
+    }
+
+    async fn below(world: &World, prefix: &str) -> TestResult<Self> {
         let mut command = Command::new(TENURE);
-        command.args(["--endpoints", &world.etcd.endpoints().join(","), "serve", "--listen", "127.0.0.1:0"]);
+        command.args(["--endpoints", &world.etcd.endpoints().join(","), "serve", "--listen", "127.0.0.1:0", prefix]);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines();
         let line = soon("the address", lines.next_line()).await?.ok_or("it has ended")?;
@@ -435,6 +439,31 @@ async fn everything_fits_and_can_be_sorted_on_a_phone() -> TestResult {
         other.unlock().await?;
         session.close().await?;
         Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_page_explains_itself_and_a_long_name_moves_no_column() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let server = Server::below(world, "jobs/").await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        let shows = async |text: &str| browser.run("return document.body.innerText").await.to_string().contains(text);
+        until("it says what to do", async || shows("tenure lock jobs/demo").await).await;
+        assert!(shows("prefix jobs/").await);
+
+        let (session, mut held, mut columns) = (session(world, "one").await?, Vec::new(), Vec::new());
+        for name in ["jobs/short".to_owned(), format!("jobs/{}", "x".repeat(300))] {
+            held.push(session.mutex(&name).lock().await?);
+            until("the name", async || shows(&name).await).await;
+            let widths = "return [...document.querySelectorAll('#overview th')].map(head => head.offsetWidth)";
+            columns.push(browser.run(widths).await);
+        }
+        assert_eq!(columns[0], columns[1]);
+        assert!(!shows("Nobody holds").await);
+        Ok(session.close().await?)
     })
     .await?;
     browser.close().await

@@ -63,7 +63,9 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
     let mut summary = Summary::new();
     publisher.send_replace(show(&mut summary, &mut live));
     let listener = LimitedListener::new(listener, CONNECTIONS);
-    let server = tokio::spawn(axum::serve(listener, pages::routes(address.ip(), shown, questions)).into_future());
+    let prefix = format!("{}{}", common.namespace, serve.scope.prefix);
+    let server =
+        tokio::spawn(axum::serve(listener, pages::routes(address.ip(), prefix, shown, questions)).into_future());
     let (mut periods, mut asks) = (interval(PERIOD), interval(ASK_PERIOD));
     periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
     asks.set_missed_tick_behavior(MissedTickBehavior::Delay);

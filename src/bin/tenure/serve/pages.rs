@@ -41,12 +41,15 @@ pub(super) enum Question {
 
 #[derive(Clone)]
 struct Pages {
+    /// What all keys begin with that are shown.
+    prefix: String,
     shown: watch::Receiver<Arc<Shown>>,
     questions: mpsc::Sender<Question>,
 }
 
 pub(super) fn routes(
     listens_on: IpAddr,
+    prefix: String,
     shown: watch::Receiver<Arc<Shown>>,
     questions: mpsc::Sender<Question>,
 ) -> Router {
@@ -61,7 +64,7 @@ pub(super) fn routes(
         .route("/api/groups/{*name}", get(group))
         .route("/metrics", get(scrape))
         .route("/healthz", get(health))
-        .with_state(Pages { shown, questions })
+        .with_state(Pages { prefix, shown, questions })
         .layer(from_fn_with_state(listens_on, guard))
 }
 
@@ -138,20 +141,20 @@ impl Pages {
 /// Everything first, and then what changes.
 async fn events(State(pages): State<Pages>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     let last: Option<Arc<Shown>> = None;
-    let changes = unfold((pages.shown, last), async |(mut shown, last)| {
+    let changes = unfold((pages, last), async |(mut pages, last)| {
         if last.is_some() {
             tokio::time::sleep(PACE).await;
-            shown.changed().await.ok()?;
+            pages.shown.changed().await.ok()?;
         }
-        let now = shown.borrow_and_update().clone();
-        let event = Event::default().data(json_escapes(&news(last.as_deref(), &now).to_string()));
-        Some((Ok(event), (shown, Some(now))))
+        let now = pages.shown.borrow_and_update().clone();
+        let event = Event::default().data(json_escapes(&news(&pages.prefix, last.as_deref(), &now).to_string()));
+        Some((Ok(event), (pages, Some(now))))
     });
     Sse::new(changes).keep_alive(KeepAlive::default())
 }
 
 /// What a page that knows `last` has to learn.
-fn news(last: Option<&Shown>, now: &Shown) -> Value {
+fn news(prefix: &str, last: Option<&Shown>, now: &Shown) -> Value {
     let known = |name: &str| last.and_then(|last| last.rows.get(name));
     let is_new = |row: &&Arc<Row>| known(&row.name).is_none_or(|known| !Arc::ptr_eq(known, row));
     let names = now.rows.values().filter(is_new).map(|row| {
@@ -167,6 +170,7 @@ fn news(last: Option<&Shown>, now: &Shown) -> Value {
         now.leases.iter().filter(|(lease, answer)| last.map_or(&none, |last| &last.leases).get(*lease) != Some(answer));
     json!({
         "first": last.is_none(),
+        "prefix": prefix,
         "time": now.time,
         "revision": now.revision,
         "away": now.away,

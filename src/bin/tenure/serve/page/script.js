@@ -114,6 +114,8 @@ function table() {
   const rows = found.slice(0, shown).map(draw);
   const body = $("#overview tbody");
   if (rows.length !== body.rows.length || rows.some((row, at) => body.rows[at] !== row)) body.replaceChildren(...rows);
+  $("#empty").hidden = names.size > 0;
+  $("#overview").hidden = names.size === 0;
   $("#more").hidden = found.length <= shown;
   $("#count").textContent = `${found.length} of ${names.size} names`;
 }
@@ -203,6 +205,8 @@ function take(news) {
   attention(news.attention);
   state(news.away ? `etcd does not answer: ${news.away}` : "Live", Boolean(news.away));
   text($("#revision"), `revision ${news.revision}`);
+  text($("#prefix"), news.prefix ? `prefix ${news.prefix}` : "no prefix");
+  text($("#empty code"), `tenure lock ${news.prefix}demo`);
   if (!opened) table();
   else if (news.first || news.gone.some(concerns) || news.names.some((name) => concerns(name.name))) details();
 }
