@@ -10,6 +10,7 @@ use crate::guard::Guard;
 use crate::lock::grant::{Grant, Seal};
 use crate::session::Health;
 use crate::session::key_writer::{KeyWriter, Unwritten};
+use crate::telemetry::Counted;
 
 /// One term as leader, from the election until you resign or lose it.
 ///
@@ -28,19 +29,21 @@ impl Grant for Leadership {
     fn of(guard: Guard, _: Seal) -> Self {
         let ending = CancellationToken::new();
         let (ended, mut health) = (guard.ended(), guard.session().health());
+        // Fires however the task ends: with its runtime, at the worst.
+        let fires = ending.clone().drop_guard();
         // A term that begins while renewals fail may still be a good one.
         let fails = async move {
             let _ = health.wait_for(Health::is_safe).await;
             let _ = health.wait_for(|health| !health.is_safe()).await;
+            drop(fires);
+            std::future::pending().await
         };
-        // Fires however the task ends: with its runtime, at the worst.
-        let fires = ending.clone().drop_guard();
+        let leading = Counted::term(guard.name());
         guard.session().core().spawn(async move {
             tokio::select! {
-                () = ended => {}
+                () = ended => drop(leading),
                 () = fails => {}
             }
-            drop(fires);
         });
         let key = KeyWriter::existing(guard.key().to_owned(), guard.token().0, guard.lease());
         let proclaimed = tokio::sync::Mutex::new(key);
