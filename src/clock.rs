@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::ops::Add;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::{Sleep, sleep};
 
@@ -58,6 +58,17 @@ impl Moment {
     pub(crate) fn as_nanos(self) -> u64 {
         u64::try_from(self.0.as_nanos()).expect("584 years have not passed since boot")
     }
+}
+
+/// Returns the date and time. If a test has paused the runtime's clock, they follow that clock.
+pub(crate) fn wall_time() -> SystemTime {
+    #[cfg(feature = "fake")]
+    if let Some(now) = paused() {
+        use std::sync::LazyLock;
+        static BOOT: LazyLock<SystemTime> = LazyLock::new(|| SystemTime::now() - Moment::of_system().0);
+        return *BOOT + now.0;
+    }
+    SystemTime::now()
 }
 
 /// Waits for `duration`, or for a shorter time after which the clock must be checked again.

@@ -36,7 +36,7 @@
 //! | [`RwLock`] | many readers, or one writer |
 //! | [`Semaphore`] | at most *n* holders |
 //! | [`Session::lock_all`], [`MultiGuard`] | several mutexes at once, without deadlock |
-//! | [`Once`] | a job that one replica runs for each slot, such as each hour |
+//! | [`Once`], [`Schedule`] | a job that one replica runs for each slot, such as each hour |
 //! | [`Election`], [`Leadership`] | one leader among replicas: [`Election::run`] leads for as long as your service lives |
 //! | [`Leader`], [`Observations`] | who leads, now and after every change |
 //! | [`Group`], [`Member`] | who does the same work, now and after every change |
@@ -140,7 +140,7 @@ pub use group::{Group, Member, MemberInfo, Members};
 pub use guard::{Guard, Lost};
 pub use kind::Kind;
 pub use lock::{Grant, MultiGuard, Mutex, ReentrantMutex, RwLock, Semaphore, Ticket};
-pub use once::{Once, Slot};
+pub use once::{Once, Schedule, Slot};
 pub use partitions::{Assignment, Partition, Partitions};
 pub use queue::waiter::Waiter;
 pub use registration::Registration;

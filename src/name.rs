@@ -60,8 +60,8 @@ impl Name {
         &self.head_key
     }
 
-    /// Where keys lie that say something about the queue, and are in no queue: `room` is one of `revoke`, `transfer`
-    /// and `consent`.
+    /// Where keys lie that say something about the queue, and are in no queue: `room` says what, such as
+    /// `revoke` or `once`.
     pub(crate) fn beside(&self, room: &str) -> String {
         format!("{}{RESERVED}{room}/{}/", self.namespace(), self.name)
     }

@@ -18,6 +18,7 @@ mod reentrant;
 mod refusals;
 mod revocation;
 mod rwlock;
+mod schedule;
 mod semaphore;
 mod telemetry;
 mod try_lock;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::common::log::Log;
 use crate::common::{ByHand, DropFlag, Drops, Progress, TestResult, World, endless, equals, on_etcd, sessions, soon};
 use tenure::etcd_client::{Txn, TxnOp};
 use tenure::testing::FakeEtcd;
@@ -21,6 +22,34 @@ async fn forget(world: &World, records: usize) -> TestResult {
         world.client().lease_revoke(lease).await?;
     }
     Ok(())
+}
+
+/// Returns what is logged until `future` has succeeded.
+pub(crate) async fn logged<T>(future: impl Future<Output = tenure::Result<T>>) -> TestResult<String> {
+    let log = Log::default();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).finish();
+    // With a single subscriber, tracing lets the thread of another test switch an event off for all.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _logging = tracing::subscriber::set_default(subscriber);
+    future.await?;
+    Ok(String::from_utf8(log.0.lock().unwrap().clone())?)
+}
+
+#[tokio::test]
+async fn a_swallowed_error_and_a_skipped_run_are_logged_and_the_slot_can_run_again() -> TestResult {
+    on_etcd(async |world: &World| {
+        let report = world.session().await?.once("report");
+        assert!(!report.forget("a/1").await?);
+        let log = logged(report.run("a/1", || async { Err::<(), _>("the disk is full") })).await?;
+        assert!(log.contains(r#"use `try_run` name="report" slot="a/1""#), "{log}");
+        let log = logged(report.run("a/1", || async {})).await?;
+        assert!(log.contains(r#"is skipped name="report" slot="a/1""#), "{log}");
+        assert!(report.forget("a/1").await?);
+        let log = logged(report.run("a/1", || async { Some(1) })).await?;
+        assert!(!log.contains("slot="), "{log}");
+        forget(world, 1).await
+    })
+    .await
 }
 
 #[tokio::test]

@@ -1,0 +1,184 @@
+//! A slot that this replica may run, and the record that it has run.
+
+use std::fmt;
+use std::future::Future;
+use std::ops::Deref;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::{sleep, timeout};
+
+use crate::error::{Error, Result, Verdict, code, is_granted_before, is_stale_token, verdict};
+use crate::guard::Guard;
+use crate::name::Key;
+use crate::owner::lease_of;
+use crate::retry;
+use crate::session::builder::MAX_TTL;
+use crate::session::lease::{random_id, revoke};
+use crate::session::list_watch::wait_deleted;
+use etcd_client::{LeaseGrantOptions, PutOptions, Txn, TxnOp};
+
+/// From when on a slot is used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Counts {
+    FromSuccess,
+    FromStart,
+}
+
+/// The right to run a slot of a job: a [`Guard`] of the job's lock. See [`Once::claim`](crate::Once::claim).
+///
+/// Dropping it leaves the slot to another replica, unless the job runs [at most once](crate::Once::at_most_once).
+#[must_use = "a slot that is dropped at once is left to others at once"]
+pub struct Slot {
+    pub(super) guard: Guard,
+    pub(super) id: String,
+    /// The key that says that the slot has run.
+    pub(super) record: String,
+    pub(super) keep: Duration,
+    pub(super) counts: Counts,
+}
+
+impl Slot {
+    /// Returns the slot, as you gave it. In a [schedule](crate::Once::every) it is the time at which the run is due, in
+    /// UTC: `2026-11-27T03:00:00Z`.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Records that the slot has run, and unlocks the job.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Lost`] if the lock was lost first, and [`Error::Etcd`] if etcd refuses the record: another replica may
+    /// run the slot again. An outage of etcd is waited out until the deadline of the hold.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropped after its first poll, the run may or may not be recorded.
+    pub async fn done(self) -> Result<()> {
+        if self.counts == Counts::FromSuccess {
+            self.write(&self.record).await?;
+        }
+        match self.guard.unlock().await {
+            // It is recorded, and that is what counts.
+            Ok(()) | Err(Error::Lost(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes a record while the lock is held.
+    pub(super) async fn write(&self, key: &str) -> Result<()> {
+        // Others may have seen the record of a success. Work that counts from its start has not begun yet.
+        let seen = (self.counts == Counts::FromSuccess).then_some(key);
+        let record = PendingRecord { guard: &self.guard, lease: random_id(), seen };
+        let written = self.guard.run(async {
+            self.grant(record.lease).await?;
+            self.put(key, record.lease).await
+        });
+        written.await.unwrap_or_else(|loss| Err(loss.into()))?;
+        std::mem::forget(record);
+        Ok(())
+    }
+
+    async fn grant(&self, lease: i64) -> Result<()> {
+        let core = self.guard.session().core();
+        let ttl = self.keep.as_secs().clamp(1, MAX_TTL).cast_signed();
+        let mut client = self.guard.session().client().lease_client();
+        let mut delays = retry::delays();
+        loop {
+            // The id is of our own choice, so that a grant that was not heard of is not repeated.
+            let options = LeaseGrantOptions::new().with_id(lease);
+            let error = match core.call(client.grant(ttl, Some(options))).await {
+                Ok(_) => return Ok(()),
+                Err(Some(error)) if is_granted_before(&error) => return Ok(()),
+                Err(error) => error,
+            };
+            match error.as_ref().map_or(Verdict::Unknown, verdict) {
+                Verdict::Never => return Err(core.failed(error)),
+                Verdict::Reauthenticate => core.reauthenticate().await?,
+                _ => {}
+            }
+            sleep(delays.next()).await;
+        }
+    }
+
+    async fn put(&self, key: &str, lease: i64) -> Result<()> {
+        let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs());
+        let (identity, token) = (self.guard.session().identity(), i64::from(self.guard.token()));
+        let value = serde_json::json!({ "identity": identity, "token": token, "at": at }).to_string();
+        // Writing it twice is harmless.
+        let put = || {
+            let put = TxnOp::put(key, &*value, Some(PutOptions::new().with_lease(lease)));
+            self.guard.txn(Txn::new().and_then([put]))
+        };
+        until_answered(put).await.map(|_| ())
+    }
+}
+
+/// Repeats a request as long as etcd cannot be reached, is overloaded, has no space or has just made all tokens invalid.
+pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
+    let mut delays = retry::delays();
+    loop {
+        match request().await {
+            Err(Error::Unknown | Error::Etcd { code: code::UNAVAILABLE | code::RESOURCE_EXHAUSTED, .. }) => {
+                sleep(delays.next()).await;
+            }
+            Err(Error::Etcd { message, .. }) if is_stale_token(&message) => sleep(delays.next()).await,
+            answer => return answer,
+        }
+    }
+}
+
+/// The lease of a record, for as long as it is not known that the record was written. The slot counts as not run
+/// without it, and a record that is still on its way fails.
+struct PendingRecord<'a> {
+    guard: &'a Guard,
+    lease: i64,
+    /// The record that stays if it was written.
+    seen: Option<&'a str>,
+}
+
+impl Drop for PendingRecord<'_> {
+    fn drop(&mut self) {
+        let (core, lease, seen) = (self.guard.session().core().clone(), self.lease, self.seen.map(str::to_owned));
+        let lock = (Key::from(self.guard.key().as_bytes()), self.guard.token().0);
+        let mut client = self.guard.session().client().lease_client();
+        self.guard.session().core().spawn(async move {
+            let forgetting = async {
+                if let Some(record) = &seen {
+                    // A record that is still on its way fails from then on.
+                    tokio::select! {
+                        () = wait_deleted(&core, vec![lock]) => {}
+                        () = core.closing() => {}
+                    }
+                    let mut delays = retry::delays();
+                    let found = loop {
+                        match core.read(|mut kv| async move { kv.get(record.as_str(), None).await }).await {
+                            Ok(found) => break found,
+                            Err(_) => sleep(delays.next()).await,
+                        }
+                    };
+                    if found.kvs().iter().any(|record| lease_of(record) == lease) {
+                        return;
+                    }
+                }
+                revoke(&mut client, lease, core.call_limit).await;
+            };
+            let _ = timeout(core.ttl(), forgetting).await;
+        });
+    }
+}
+
+impl Deref for Slot {
+    type Target = Guard;
+
+    fn deref(&self) -> &Guard {
+        &self.guard
+    }
+}
+
+impl fmt::Debug for Slot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Slot").field("id", &self.id).field("guard", &self.guard).finish_non_exhaustive()
+    }
+}

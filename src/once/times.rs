@@ -1,0 +1,123 @@
+//! Which slot of a schedule is due. Only the clock decides, so all replicas name the same slots.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::error::{Error, Result};
+
+/// For how long the last of a list of times is made up for.
+const LAST: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// The longest period: its nanoseconds have to fit into 64 bits.
+const MAX_PERIOD: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+
+/// How many times in a row may be out of order: an hour's seconds, which repeat at the end of summer time.
+const MAX_SKIPPED: usize = 3_600;
+
+/// The time in which a slot may begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Window {
+    pub(super) due: SystemTime,
+    /// When the next slot is due, if there is one.
+    pub(super) next: Option<SystemTime>,
+}
+
+impl Window {
+    pub(super) fn slot(self) -> String {
+        humantime::format_rfc3339(self.due).to_string()
+    }
+
+    pub(super) fn length(self) -> Duration {
+        self.next.map_or(LAST, |next| between(self.due, next))
+    }
+
+    /// Returns how much of its length is left at `now`.
+    pub(super) fn remaining(self, now: SystemTime) -> Duration {
+        self.length().saturating_sub(between(self.due, now))
+    }
+}
+
+/// The times at which a job is due.
+pub(super) enum Times<'a> {
+    Every(Duration),
+    At { window: Option<Window>, later: Box<dyn Iterator<Item = SystemTime> + Send + 'a> },
+}
+
+impl<'a> Times<'a> {
+    pub(super) fn every(period: Duration) -> Result<Self> {
+        if period.is_zero() || period > MAX_PERIOD {
+            let reason = format!("it must be above zero and at most 100 years, but is {period:?}");
+            return Err(Error::InvalidOption { option: "period", reason });
+        }
+        Ok(Self::Every(period))
+    }
+
+    pub(super) fn at(times: impl Iterator<Item = SystemTime> + Send + 'a) -> Result<Self> {
+        // Earlier times have no name.
+        let mut later = Box::new(times.map(|time| time.max(UNIX_EPOCH)));
+        Ok(Self::At { window: window_from(later.next(), &mut later)?, later })
+    }
+
+    /// Returns the first window that has not ended at `now`.
+    pub(super) fn window(&mut self, now: SystemTime) -> Result<Option<Window>> {
+        match self {
+            Self::Every(period) => {
+                let now = between(UNIX_EPOCH, now);
+                let late = u64::try_from(now.as_nanos() % period.as_nanos()).expect("the period was checked");
+                let due = UNIX_EPOCH + (now - Duration::from_nanos(late));
+                Ok(Some(Window { due, next: Some(due + *period) }))
+            }
+            Self::At { window, later } => {
+                while let Some(ended) = window.filter(|window| window.remaining(now).is_zero()) {
+                    *window = window_from(ended.next, later)?;
+                }
+                Ok(*window)
+            }
+        }
+    }
+}
+
+/// Returns the window from `due` to the next time after it.
+fn window_from(due: Option<SystemTime>, later: &mut impl Iterator<Item = SystemTime>) -> Result<Option<Window>> {
+    let Some(due) = due else { return Ok(None) };
+    for _ in 0..=MAX_SKIPPED {
+        let next = later.next();
+        if next.is_none_or(|next| next > due) {
+            return Ok(Some(Window { due, next }));
+        }
+    }
+    Err(Error::InvalidOption { option: "times", reason: "they do not ascend".to_owned() })
+}
+
+/// Returns the time from `earlier` to `later`, or zero.
+pub(super) fn between(earlier: SystemTime, later: SystemTime) -> Duration {
+    later.duration_since(earlier).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn time(text: &str) -> SystemTime {
+        humantime::parse_rfc3339(text).unwrap()
+    }
+
+    /// Europe's summer time ends at 01:00 UTC on that day: both slots are 02:00 in Berlin.
+    #[test]
+    fn a_slot_is_named_after_its_time_in_utc() {
+        let mut hourly = Times::every(Duration::from_secs(3_600)).unwrap();
+        let mut slot = |now| hourly.window(time(now)).unwrap().unwrap().slot();
+        assert_eq!(slot("2026-10-25T00:59:59.999Z"), "2026-10-25T00:00:00Z");
+        assert_eq!(slot("2026-10-25T01:00:00Z"), "2026-10-25T01:00:00Z");
+    }
+
+    #[test]
+    fn times_that_are_over_or_out_of_order_are_skipped() {
+        let second = |second| UNIX_EPOCH + Duration::from_secs(second);
+        let mut times = Times::at([10, 20, 30, 30, 25, 40].into_iter().map(second)).unwrap();
+        let mut window = |now| times.window(now).unwrap();
+        assert_eq!(window(second(0)), Some(Window { due: second(10), next: Some(second(20)) }));
+        assert_eq!(window(second(39)), Some(Window { due: second(30), next: Some(second(40)) }));
+        assert_eq!(window(second(39) + LAST), Some(Window { due: second(40), next: None }));
+        assert_eq!(window(second(40) + LAST), None);
+    }
+}

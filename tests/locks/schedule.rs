@@ -1,0 +1,158 @@
+//! Each slot of a schedule runs in one replica. `src/once/schedule/tests.rs` has clocks that differ and jump.
+
+use std::cell::RefCell;
+use std::future::pending;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::common::{TestResult, World, on_etcd, soon};
+use crate::once::logged;
+use futures_util::future::try_join_all;
+use tenure::testing::FakeEtcd;
+use tenure::{Error, Once};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+async fn report(etcd: &FakeEtcd) -> tenure::Result<Once> {
+    Ok(etcd.session(HOUR).await?.once("report"))
+}
+
+#[tokio::test]
+async fn restarts_repeat_no_slot_and_make_up_for_the_last_one() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (now, mut runs) = (SystemTime::now(), Vec::new());
+        let times = [now - 3 * HOUR, now - 2 * HOUR, now - HOUR, now];
+        for known in [1, 1, 4, 4] {
+            let session = world.session().await?;
+            let work = async |due| {
+                runs.push(due);
+                Ok::<_, Error>(())
+            };
+            soon("it ends", session.once("report").at(times[..known].to_vec(), CancellationToken::new(), work)).await?;
+            session.close().await?;
+        }
+        assert_eq!(runs, [times[0], times[3]]);
+        for lease in world.leases().await {
+            world.client().lease_revoke(lease).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// With the 7 days of other slots, a restart would repeat a monthly job.
+#[tokio::test]
+async fn a_slot_is_remembered_until_an_hour_after_the_next() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let (_, slot) = session.once("report").claim_every(720 * HOUR)?.next().await?.ok_or("no slot")?;
+        slot.done().await?;
+        session.close().await?;
+        let leases = world.leases().await;
+        assert_eq!(leases.len(), 2, "of the try and of the success");
+        for lease in leases {
+            assert_eq!(world.client().lease_time_to_live(lease, None).await?.granted_ttl(), 721 * 3_600);
+            world.client().lease_revoke(lease).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn three_replicas_run_each_full_hour_once_and_go_on_after_an_outage() -> TestResult {
+    let (etcd, shutdown, (ran, mut runs)) = (FakeEtcd::new(), CancellationToken::new(), mpsc::unbounded_channel());
+    let mut replicas = Vec::new();
+    for _ in 0..3 {
+        let (job, ran) = (report(&etcd).await?, ran.clone());
+        replicas.push(tokio::spawn(job.every(HOUR, shutdown.clone(), async move |due| ran.send(due))));
+    }
+    let first = runs.recv().await.ok_or("no run")?;
+    assert_eq!(first.duration_since(UNIX_EPOCH)?.as_nanos() % HOUR.as_nanos(), 0);
+    assert_eq!(runs.recv().await, Some(first + HOUR));
+    sleep(HOUR - 10 * SECOND).await;
+    etcd.kill();
+    sleep(60 * SECOND).await;
+    etcd.restart();
+    assert_eq!([runs.recv().await, runs.recv().await], [Some(first + 2 * HOUR), Some(first + 3 * HOUR)]);
+    shutdown.cancel();
+    Ok(try_join_all(replicas).await?.into_iter().collect::<Result<(), _>>()?)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_fails_goes_round_the_replicas_with_pauses_five_times() -> TestResult {
+    let (etcd, due, begun, tries) =
+        (FakeEtcd::new(), SystemTime::now() - HOUR, Instant::now(), RefCell::new(Vec::new()));
+    etcd.latency(Duration::from_millis(1));
+    let replica = async |index| {
+        let work = async |_| {
+            tries.borrow_mut().push((index, begun.elapsed().as_secs()));
+            Err("the disk is full")
+        };
+        report(&etcd).await?.at([due], CancellationToken::new(), work).await
+    };
+    let log = logged(try_join_all((0..3).map(replica))).await?;
+    let (replicas, seconds): (Vec<u8>, Vec<_>) = tries.take().into_iter().unzip();
+    assert_eq!(seconds, [0, 1, 5, 21, 85]);
+    assert!(replicas.windows(2).all(|pair| pair[0] != pair[1]), "{replicas:?}");
+    let failure = format!(r#"slot="{}" error="the disk is full""#, humantime::format_rfc3339(due));
+    assert!(log.matches(&failure).count() == 5 && log.contains("is given up"), "{log}");
+
+    let mut once = report(&etcd).await?.at_most_once().claim_at([due + SECOND])?;
+    assert!(once.next().await?.is_some() && once.next().await?.is_none());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn slots_that_pass_during_a_long_run_are_skipped_but_the_last() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (mut slow, mut other) = (report(&etcd).await?.claim_every(HOUR)?, report(&etcd).await?.claim_every(HOUR)?);
+    slow.next().await?.ok_or("no slot")?.1.done().await?;
+    let (due, slot) = slow.next().await?.ok_or("no slot")?;
+    let waiting = tokio::spawn(async move { other.next().await });
+    sleep(3 * HOUR + HOUR / 2).await;
+    drop(slot);
+    assert_eq!(waiting.await??.ok_or("no slot")?.0, due + 3 * HOUR);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_loses_its_lock_or_is_shut_down_is_tried_again() -> TestResult {
+    let (etcd, shutdown, due) = (FakeEtcd::new(), CancellationToken::new(), SystemTime::now() - HOUR);
+    let (session, mut tries) = (etcd.session(HOUR).await?, Vec::new());
+    let work = async |_| {
+        tries.push(Instant::now());
+        if tries.len() == 1 {
+            assert!(etcd.expire(session.lease_id()));
+        } else {
+            shutdown.cancel();
+        }
+        pending::<Result<(), Error>>().await
+    };
+    session.once("report").grace(5 * SECOND).at([due], shutdown.clone(), work).await?;
+    assert_eq!(tries[1].elapsed().as_secs(), 5);
+    assert!(report(&etcd).await?.claim_at([due])?.next().await?.is_some());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_input_and_a_closed_session_are_errors_at_once() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(HOUR).await?;
+    let job = session.once("report");
+    for period in [Duration::ZERO, Duration::MAX] {
+        assert!(matches!(job.claim_every(period), Err(Error::InvalidOption { option: "period", .. })));
+    }
+    assert!(matches!(job.claim_at(std::iter::repeat(UNIX_EPOCH)), Err(Error::InvalidOption { option: "times", .. })));
+    assert!(matches!(session.once("").claim_every(HOUR), Err(Error::InvalidName { .. })));
+    assert!(job.claim_at([UNIX_EPOCH - HOUR])?.next().await?.is_none());
+    session.close().await?;
+    let (times, name) = ((1..).map(|hours| SystemTime::now() + hours * HOUR), String::from("owned"));
+    let waiting =
+        tokio::spawn(async move { job.at(times, CancellationToken::new(), async move |_| Err(name.clone())).await });
+    assert!(matches!(soon("it ends", waiting).await?, Err(Error::Closed)));
+    Ok(())
+}
