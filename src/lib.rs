@@ -36,6 +36,7 @@
 //! | [`RwLock`] | many readers, or one writer |
 //! | [`Semaphore`] | at most *n* holders |
 //! | [`Session::lock_all`], [`MultiGuard`] | several mutexes at once, without deadlock |
+//! | [`NumberPool`], [`Number`] | a small number that no other replica has: a node id, a GPU, a port |
 //! | [`Once`], [`Schedule`] | a job that one replica runs for each slot, such as each hour |
 //! | [`Election`], [`Leadership`] | one leader among replicas: [`Election::run`] leads for as long as your service lives |
 //! | [`Leader`], [`Observations`] | who leads, now and after every change |
@@ -113,6 +114,7 @@ mod guard;
 mod kind;
 mod lock;
 mod name;
+mod numbers;
 mod once;
 mod owner;
 mod partitions;
@@ -140,6 +142,7 @@ pub use group::{Group, Member, MemberInfo, Members};
 pub use guard::{Guard, Lost};
 pub use kind::Kind;
 pub use lock::{Grant, MultiGuard, Mutex, ReentrantMutex, RwLock, Semaphore, Ticket};
+pub use numbers::{Number, NumberPool};
 pub use once::{Once, Schedule, Slot};
 pub use partitions::{Assignment, Partition, Partitions};
 pub use queue::waiter::Waiter;

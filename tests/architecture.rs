@@ -22,13 +22,21 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("partitions", &["partitions"]),
     ("revocation", &["revocation"]),
     ("once", &["once"]),
+    ("numbers", &["numbers"]),
     ("viewer", &["viewer"]),
     ("testing", &["testing"]),
 ];
 
 /// Decisions without I/O: no client, no runtime, no clock of their own.
-const PURE: [&str; 6] =
-    ["partitions::assignment", "queue::messages", "queue::place", "queue::rule", "session::renewal_times", "kind"];
+const PURE: [&str; 7] = [
+    "once::times",
+    "partitions::assignment",
+    "queue::messages",
+    "queue::place",
+    "queue::rule",
+    "session::renewal_times",
+    "kind",
+];
 const IMPURE: [&str; 4] = ["tokio", "etcd_client", "std::time::Instant", "fastrand"];
 
 /// The files of one crate: the library or the command.

@@ -13,9 +13,9 @@ use tenure::etcd_client::{Client, Txn};
 use tenure::testing::FakeEtcd;
 use tenure::{
     Assignment, Deadline, Direct, Election, Error, FencingToken, Group, Guard, Health, Kind, Leader, Leadership, Loss,
-    Lost, Member, MemberInfo, Members, MultiGuard, Mutex, Observation, Observations, Once, Partition, Partitions,
-    ReentrantMutex, Registration, Revocation, RevocationRequested, Role, RwLock, Semaphore, Session, SessionBuilder,
-    Slot, Ticket, Viewer, Waiter,
+    Lost, Member, MemberInfo, Members, MultiGuard, Mutex, Number, NumberPool, Observation, Observations, Once,
+    Partition, Partitions, ReentrantMutex, Registration, Revocation, RevocationRequested, Role, RwLock, Semaphore,
+    Session, SessionBuilder, Slot, Ticket, Viewer, Waiter,
 };
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
@@ -41,6 +41,7 @@ fn handles_can_be_cloned_and_shared() {
     handle::<Leader>();
     handle::<Observation>();
     handle::<Role>();
+    handle::<NumberPool>();
     handle::<Once>();
     handle::<Viewer>();
     handle::<Group>();
@@ -57,6 +58,7 @@ fn guards_tickets_and_builders_can_be_sent_and_shared() {
     shared::<MultiGuard>();
     shared::<Leadership>();
     shared::<Ticket>();
+    shared::<Number>();
     shared::<Slot>();
     shared::<Ticket<Leadership>>();
     shared::<SessionBuilder>();

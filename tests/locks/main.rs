@@ -12,6 +12,7 @@ mod fencing;
 mod multi;
 mod named;
 mod names;
+mod numbers;
 mod once;
 mod porting;
 mod reentrant;
