@@ -112,6 +112,44 @@ impl Group {
         Ok(self.queue.list(Read::Values).await?.iter().filter_map(MemberInfo::of).collect())
     }
 
+    /// Waits until the group has at least `count` members, and returns them in the order in which they joined.
+    ///
+    /// Use it for replicas that start their work together. Each of them has to stay a member until all have seen the
+    /// full group: this call may miss a member that leaves at once.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let session = tenure::Session::open(etcd.client().await?).await?;
+    /// let group = session.group("trainers");
+    /// # let _other = group.join("10.0.0.8:8080").await?;
+    /// let member = group.join("10.0.0.7:8080").await?;
+    /// let peers = group.wait_for(2).await?;
+    /// assert_eq!(peers.len(), 2);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`join`](Self::join).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe. Dropping the future has no effect.
+    pub async fn wait_for(&self, count: usize) -> Result<Vec<MemberInfo>> {
+        let mut observed = self.observe().await?;
+        loop {
+            let members = observed.next().await.ok_or(Error::Closed)??;
+            if members.len() >= count {
+                return Ok(members);
+            }
+        }
+    }
+
     /// Returns a stream of all members: the present list, and a new list after every change, in the order in which they
     /// joined.
     ///

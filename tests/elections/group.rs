@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{ByHand, Drops, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Group, MemberInfo};
 use tokio_stream::StreamExt as _;
@@ -183,4 +183,23 @@ async fn a_member_is_there_once_after_its_session_gave_up_a_lease() -> TestResul
     }
     assert_ne!(session.lease_id(), last);
     Ok(())
+}
+
+#[tokio::test]
+async fn waiting_for_members_ends_when_enough_have_joined() -> TestResult {
+    on_both(async |world: &World| {
+        let (session, theirs) = (world.session().await?, world.session().await?.group("fleet"));
+        let ours = session.group("fleet");
+        assert!(ours.wait_for(0).await?.is_empty());
+        let _a = ours.join("a").await?;
+        let mut waiting = ByHand::new(ours.wait_for(2));
+        assert!(matches!(waiting.poll_until_quiet().await, Progress::Quiet));
+        let _b = theirs.join("b").await?;
+        assert_eq!(values(&waiting.end().await?), ["a", "b"]);
+        assert_eq!(values(&ours.wait_for(1).await?), ["a", "b"]);
+        session.close().await?;
+        assert!(matches!(ours.wait_for(3).await, Err(Error::Closed)));
+        Ok(())
+    })
+    .await
 }
