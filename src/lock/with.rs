@@ -49,6 +49,16 @@ impl Mutex {
     /// # }
     /// ```
     ///
+    /// Work that hangs keeps the lock, because the session goes on renewing its lease. Give such work a time limit:
+    ///
+    /// ```
+    /// # async fn reindex() {}
+    /// # async fn example(mutex: tenure::Mutex, limit: std::time::Duration) -> anyhow::Result<()> {
+    /// mutex.with(async |_guard| tokio::time::timeout(limit, reindex()).await).await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// Those of [`lock`](Self::lock), and [`Error::Lost`](crate::Error::Lost) if the lock was lost before it was
@@ -63,7 +73,7 @@ impl Mutex {
     }
 
     /// Runs `work` under the lock if the lock is free, as [`with`](Self::with) does. Otherwise returns `None`, and the
-    /// work does not run.
+    /// work does not run. For work that returns a `Result`, see [`try_with_for`](Self::try_with_for).
     ///
     /// # Errors
     ///
@@ -78,6 +88,34 @@ impl Mutex {
 
     /// Waits for the lock for at most `limit`, and runs `work` under it, as [`with`](Self::with) does. Returns `None` if
     /// the lock was not free in time: then the work does not run. The limit does not cover the work.
+    ///
+    /// # Examples
+    ///
+    /// If the work returns a `Result`, write `?.transpose()?`. A single `?` drops the error of the work.
+    ///
+    /// ```
+    /// # async fn reindex() -> std::io::Result<u32> { Ok(42) }
+    /// # async fn example(mutex: tenure::Mutex, limit: std::time::Duration) -> anyhow::Result<()> {
+    /// match mutex.try_with_for(limit, async |_guard| reindex().await).await?.transpose()? {
+    ///     Some(pages) => println!("{pages} pages"),
+    ///     None => println!("the lock was not free"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The compiler finds that mistake if you turn on its lint `unused_results`:
+    ///
+    /// ```compile_fail
+    /// #![deny(unused_results)]
+    /// # async fn reindex() -> std::io::Result<u32> { Ok(42) }
+    /// # async fn example(mutex: tenure::Mutex, limit: std::time::Duration) -> anyhow::Result<()> {
+    /// mutex.try_with_for(limit, async |_guard| reindex().await).await?; // unused result of type `Option<Result<..>>`
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// `cargo run --example within` is a whole program.
     ///
     /// # Errors
     ///
