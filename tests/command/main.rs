@@ -7,6 +7,7 @@ mod cli;
 mod cli_groups;
 mod escaping;
 mod examples;
+mod fleet;
 mod operations;
 mod permissions;
 mod serve;

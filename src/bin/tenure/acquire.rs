@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::ahead::ahead;
 use crate::args::{Common, Elect, Lock, MIN_TTL_OF_COMMAND, Once};
+use crate::check::Check;
 use crate::connect;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
 use crate::held::Hold;
@@ -59,7 +60,11 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
 }
 
 pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
-    let Elect { name, value, patience: Patience { now, timeout }, options } = elect;
+    let Elect { name, value, check: address, patience: Patience { now, timeout }, options } = elect;
+    let check = Check::default();
+    if let Some(address) = address {
+        check.clone().listen(address, output).await?;
+    }
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         let (election, value) = (session.election(&name), value.as_str());
         let term = match timeout {
@@ -67,6 +72,7 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
             Some(limit) => election.try_campaign_for(value, limit).await?,
             None => Some(election.campaign(value).await?),
         };
+        let term = term.inspect(|term| check.elected(term));
         Ok(term.map_or(Waited::NotFree, |term| Waited::Held(Hold::Leadership(term))))
     };
     keep(common, &options, None, Wish::new(&name, timeout), acquire, output).await

@@ -283,6 +283,9 @@ pub(crate) struct Elect {
     pub(crate) name: String,
     /// What the leader publishes, such as its address.
     pub(crate) value: String,
+    /// Answer HTTP requests here: 200 while this process leads, else 503. For load balancers, not for readiness probes.
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub(crate) check: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) patience: Patience,
     #[command(flatten)]

@@ -91,7 +91,8 @@ impl Output {
         self.aside(format_args!("tenure: {name}: {who} asks you to release it: {why}"), &object);
     }
 
-    fn aside(self, text: impl fmt::Display, object: &Value) {
+    /// Prints one line on standard error.
+    pub(crate) fn aside(self, text: impl fmt::Display, object: &Value) {
         // Nowhere is left to say that this failed.
         let _ = io::stderr().lock().write_all(self.render(text, object).as_bytes());
     }

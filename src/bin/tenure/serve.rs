@@ -3,7 +3,6 @@
 //! One task keeps a model of the queues in etcd, and publishes what the pages show. The pages read only that. So a
 //! visitor does not cause requests to etcd.
 
-mod listener;
 mod metrics;
 mod pages;
 mod summary;
@@ -12,24 +11,20 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 use tokio::time::{MissedTickBehavior, interval};
 
-use self::listener::LimitedListener;
 use self::pages::Question;
 use self::summary::{Shown, Summary};
 use crate::args::{Common, Serve};
-use crate::failure::{Exit, Failure, OTHER};
+use crate::failure::{Exit, Failure};
 use crate::list::{object, queues};
+use crate::listener::LimitedListener;
 use crate::live::Live;
 use crate::output::Output;
 use crate::partitions::of_group;
 use crate::signals::{ENDING, Signals};
-
-/// How many connections are open at once: a page has one or two, a scrape one.
-const CONNECTIONS: usize = 256;
 
 /// How often there is something new to show, at most.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -44,9 +39,7 @@ pub(crate) async fn serve(common: &Common, serve: Serve, output: Output) -> Resu
 
 async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(&ENDING)?;
-    let listener = TcpListener::bind(serve.listen).await;
-    let listener = listener.map_err(|error| Failure::new(OTHER, format_args!("{}: {error}", serve.listen)))?;
-    let address = listener.local_addr()?;
+    let (listener, address) = LimitedListener::bind(serve.listen).await?;
     let mut live = tokio::select! {
         live = Live::start(common, &serve.scope) => live?,
         signal = signals.next() => return Ok(Exit::by(signal)),
@@ -62,7 +55,6 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
     let (questions, mut asked) = mpsc::channel(16);
     let mut summary = Summary::new();
     publisher.send_replace(show(&mut summary, &mut live));
-    let listener = LimitedListener::new(listener, CONNECTIONS);
     let prefix = format!("{}{}", common.namespace, serve.scope.prefix);
     let server =
         tokio::spawn(axum::serve(listener, pages::routes(address.ip(), prefix, shown, questions)).into_future());

@@ -14,16 +14,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::failure::{Failure, OTHER};
+
+/// How many connections are open at once: a page has one or two, a scrape one.
+const CONNECTIONS: usize = 256;
+
 /// A connection is closed if nothing was read or written for this long. Prometheus asks once a minute by default, and keeps
 /// its connection.
 const SILENCE: Duration = Duration::from_secs(90);
 
-pub(super) struct LimitedListener {
+pub(crate) struct LimitedListener {
     listener: TcpListener,
     free: Arc<Semaphore>,
 }
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: TcpStream,
     silence: Pin<Box<Sleep>>,
     _counted: OwnedSemaphorePermit,
@@ -41,8 +46,12 @@ impl Connection {
 }
 
 impl LimitedListener {
-    pub(super) fn new(listener: TcpListener, connections: usize) -> Self {
-        Self { listener, free: Arc::new(Semaphore::new(connections)) }
+    /// Also returns the address, in which port 0 is replaced.
+    pub(crate) async fn bind(address: SocketAddr) -> Result<(Self, SocketAddr), Failure> {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.map_err(|error| Failure::new(OTHER, format_args!("{address}: {error}")))?;
+        let address = listener.local_addr()?;
+        Ok((Self { listener, free: Arc::new(Semaphore::new(CONNECTIONS)) }, address))
     }
 }
 
@@ -97,8 +106,8 @@ mod tests {
     /// Otherwise peers that have vanished would keep everybody else out.
     #[tokio::test(start_paused = true)]
     async fn a_connection_ends_after_a_long_silence() -> io::Result<()> {
-        let mut listener = LimitedListener::new(TcpListener::bind("127.0.0.1:0").await?, 1);
-        let mut peer = TcpStream::connect(listener.local_addr()?).await?;
+        let (mut listener, address) = LimitedListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let mut peer = TcpStream::connect(address).await?;
         let (mut connection, _) = listener.accept().await;
         for _ in 0..2 {
             connection.write_all(b"!").await?;

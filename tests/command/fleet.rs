@@ -1,0 +1,54 @@
+//! The same command line on several machines: a leader behind a load balancer, a number for each, and a schedule.
+#![cfg(feature = "cli")]
+
+use std::process::Stdio;
+
+use super::cli::{Running, code, tenure};
+use crate::common::{TestResult, World, equals, get, on_etcd, soon};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+/// Starts `tenure` with `script` as its command.
+fn start(world: &World, args: &[&str], script: &str) -> TestResult<Running> {
+    let mut command = tenure(world, args);
+    command.args(["--", "sh", "-c", script]).stderr(Stdio::piped());
+    Running::start(command)
+}
+
+/// The first line on standard error.
+async fn first_note(running: &mut Running) -> TestResult<String> {
+    let mut lines = BufReader::new(running.child.stderr.as_mut().ok_or("it is piped")?).lines();
+    Ok(soon("a line", lines.next_line()).await?.ok_or("it has ended")?)
+}
+
+async fn stop(mut running: Running) -> TestResult {
+    running.signal("-TERM").await?;
+    running.ends_with(143).await
+}
+
+#[tokio::test]
+async fn the_check_passes_only_while_it_leads() -> TestResult {
+    on_etcd(async |world: &World| {
+        let before = world.session().await?.election("office").campaign("before").await?;
+        let elect = ["elect", "--check=127.0.0.1:0", "--ttl=120s", "office", "here"];
+        let mut running = start(world, &elect, "echo leads; exec sleep 100")?;
+        let note = first_note(&mut running).await?;
+        let address = note.split('/').nth(2).ok_or("an address")?;
+        let status = async || get(address, "/any").await.ok()?.split(' ').nth(1)?.parse::<u16>().ok();
+        equals("it stands", 2, async || world.keys("office/").await.len()).await;
+        assert_eq!(status().await, Some(503));
+        let (taken, said) = code(world, &["elect", "--check", address, "office", "there"]).await?;
+        assert!(taken == Some(1) && said.contains(address), "{said}");
+
+        before.resign().await?;
+        running.says("leads").await?;
+        assert_eq!(status().await, Some(200));
+
+        // It stays until etcd has confirmed the resignation.
+        world.etcd.pause(0)?;
+        running.signal("-TERM").await?;
+        equals("the command has ended", Some(503), status).await;
+        world.etcd.resume(0)?;
+        running.ends_with(143).await
+    })
+    .await
+}
