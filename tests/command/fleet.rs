@@ -52,3 +52,23 @@ async fn the_check_passes_only_while_it_leads() -> TestResult {
     })
     .await
 }
+
+#[tokio::test]
+async fn each_command_has_a_number_of_its_own() -> TestResult {
+    on_etcd(async |world: &World| {
+        let service = || start(world, &["lock", "--number=2", "id"], "echo $TENURE_NUMBER; exec sleep 100");
+        let (mut one, mut two) = (service()?, service()?);
+        let numbers = [one.line().await?, two.line().await?];
+        assert!(numbers == ["0", "1"] || numbers == ["1", "0"], "{numbers:?}");
+        for patience in ["--try", "--timeout=100ms"] {
+            let (full, said) = code(world, &["lock", "--number=2", patience, "id"]).await?;
+            assert!(full == Some(124) && said.contains("all 2 numbers are taken"), "{said}");
+        }
+        let mut third = service()?;
+        stop(one).await?;
+        assert_eq!(third.line().await?, numbers[0]);
+        stop(two).await?;
+        stop(third).await
+    })
+    .await
+}

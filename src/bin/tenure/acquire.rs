@@ -30,8 +30,17 @@ const ANSWER: Duration = Duration::from_secs(1);
 const LATER: Duration = Duration::from_millis(200);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
-    let Lock { name, shared, permits, count, direct, patience: Patience { now, timeout }, options } = lock;
+    let Lock { name, shared, permits, count, number, direct, patience: Patience { now, timeout }, options } = lock;
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
+        if let Some(count) = number {
+            let pool = session.numbers(&name, count);
+            let number = match timeout {
+                _ if now => pool.try_take().await?,
+                Some(limit) => pool.try_take_for(limit).await?,
+                None => Some(pool.take().await?),
+            };
+            return Ok(number.map_or(Waited::NotFree, |number| Waited::Held(Hold::Number(number))));
+        }
         let guard = if let Some(permits) = permits {
             let semaphore = session.semaphore(&name, permits);
             match timeout {
@@ -56,7 +65,7 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
         };
         Ok(guard.map_or(Waited::NotFree, |guard| Waited::Held(Hold::Lock(guard))))
     };
-    keep(common, &options, direct, Wish::new(&name, timeout), acquire, output).await
+    keep(common, &options, direct, Wish { numbers: number, ..Wish::new(&name, timeout) }, acquire, output).await
 }
 
 pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
@@ -94,13 +103,23 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
 /// What to wait for, and for how long.
 struct Wish<'a> {
     name: &'a str,
+    /// How many numbers there are, if it is for one of them.
+    numbers: Option<u32>,
     limit: Option<Duration>,
     begun: Instant,
 }
 
 impl<'a> Wish<'a> {
     fn new(name: &'a str, limit: Option<Duration>) -> Self {
-        Self { name, limit, begun: Instant::now() }
+        Self { name, numbers: None, limit, begun: Instant::now() }
+    }
+
+    /// Says what is in the way, after a colon.
+    async fn obstacle(&self, session: &Session) -> String {
+        match self.numbers {
+            Some(count) => format!(": all {count} numbers are taken"),
+            None => ahead(session, self.name).await,
+        }
     }
 
     /// Returns how long to wait from now on.
@@ -185,7 +204,7 @@ async fn wait(
     let telling = async {
         if !options.quiet {
             sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG }).await;
-            output.note(format_args!("{name}: waiting{}", ahead(session, name).await));
+            output.note(format_args!("{name}: waiting{}", wish.obstacle(session).await));
         }
         std::future::pending().await
     };
@@ -213,7 +232,7 @@ async fn wait(
         }
         Waited::NotFree => {
             let limit = wish.limit.map(|limit| format!(" within {}", humantime::format_duration(limit)));
-            let ahead = timeout(LATER, ahead(session, name)).await.unwrap_or_default();
+            let ahead = timeout(LATER, wish.obstacle(session)).await.unwrap_or_default();
             Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))
         }
     }

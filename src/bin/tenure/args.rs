@@ -267,6 +267,9 @@ pub(crate) struct Lock {
     /// Take W of the permits.
     #[arg(long, value_name = "W", requires = "permits", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) count: u32,
+    /// Take one of the numbers from 0 to N - 1 that nobody else has. CMD gets it in TENURE_NUMBER.
+    #[arg(long, value_name = "N", conflicts_with_all = ["shared", "permits", "count", "direct"], value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) number: Option<u32>,
     /// Hand the lock over to others with --direct by UDP, before etcd has committed the release. The port must be
     /// reachable for them. [default ADDRESS:PORT: any free port]
     #[arg(long, value_name = "ADDRESS:PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0.0.0.0:0", conflicts_with = "permits")]

@@ -2,13 +2,14 @@
 
 use std::ops::Deref;
 
-use tenure::{Guard, Leadership, Result, Slot};
+use tenure::{Guard, Leadership, Number, Result, Slot};
 
-/// A lock, a leadership, or the right to run a slot of a job.
+/// A lock, a leadership, a number, or the right to run a slot of a job.
 #[derive(Debug)]
 pub(crate) enum Hold {
     Lock(Guard),
     Leadership(Leadership),
+    Number(Number),
     Slot(Slot),
 }
 
@@ -24,6 +25,7 @@ impl Hold {
             }
             Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(term) => term.resign().await,
+            Self::Number(number) => number.unlock().await,
         }
     }
 }
@@ -35,6 +37,7 @@ impl Deref for Hold {
         match self {
             Self::Lock(guard) => guard,
             Self::Leadership(term) => term,
+            Self::Number(number) => number,
             Self::Slot(slot) => slot,
         }
     }

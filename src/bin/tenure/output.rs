@@ -118,6 +118,9 @@ pub(crate) fn describe(told: HoldEvent, hold: &Hold) -> (String, Value) {
     let mut object = json!({
         "event": event, "name": name, "key": hold.key(), "token": i64::from(token), "lease": lease,
     });
+    if let Hold::Number(number) = hold {
+        object["number"] = number.get().into();
+    }
     let mut text = format!("{event} {name} token {token} lease {lease}");
     if let Some(why) = why {
         object["reason"] = why.as_str().into();

@@ -71,7 +71,12 @@ fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Ou
         ("ETCD_LOCK_KEY", hold.key()),
         ("ETCD_LOCK_REV", &token),
     ];
-    Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env), Some((hold, session.ttl())), output)
+    let own = match hold {
+        Hold::Number(number) => Some(("TENURE_NUMBER", number.get().to_string())),
+        Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
+        Hold::Lock(_) | Hold::Leadership(_) => None,
+    };
+    Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env).envs(own), Some((hold, session.ttl())), output)
 }
 
 struct Ended {
