@@ -733,6 +733,9 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
         let silent = output(tenure(world, &["once", "--quiet", "report", "tuesday", "--", "false"])).await?;
         assert_eq!((silent.status.code(), silent.stderr.len()), (Some(0), 0), "cron sends a mail for every line");
         assert_eq!(other.lines(), ["again"]);
+        let by_hand = ["once", "--again", "report", "tuesday", "--", "sh", "-c", &other.writes("$TENURE_SLOT")];
+        assert_eq!(code(world, &by_hand).await?.0, Some(0));
+        assert_eq!(other.lines(), ["again", "tuesday"]);
 
         let at_most_once =
             |script| tenure(world, &["once", "--at-most-once", TTL, "report", "friday", "--", "sh", "-c", script]);

@@ -72,3 +72,52 @@ async fn each_command_has_a_number_of_its_own() -> TestResult {
     })
     .await
 }
+
+/// Removes the records of slots and tries, which outlive the commands.
+async fn forget_all(world: &World) -> TestResult {
+    for lease in world.leases().await {
+        world.client().lease_revoke(lease).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn two_machines_share_a_schedule_until_they_are_stopped() -> TestResult {
+    on_etcd(async |world: &World| {
+        let machine = || start(world, &["once", "--every=500ms", "report"], "trap '' TERM; echo $TENURE_SLOT");
+        let (mut one, mut two, mut slots) = (machine()?, machine()?, Vec::new());
+        let sessions = async || world.keys("~session/").await.iter().filter(|key| !key.contains("report")).count();
+        equals("both have started", 2, sessions).await;
+        while slots.len() < 4 {
+            let slot = tokio::select! { slot = one.line() => slot?, slot = two.line() => slot? };
+            assert!(humantime::parse_rfc3339(&slot).is_ok() && !slots.contains(&slot), "{slot} after {slots:?}");
+            slots.push(slot);
+        }
+        stop(one).await?;
+        stop(two).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_failed_slot_is_reported_and_tried_again() -> TestResult {
+    on_etcd(async |world: &World| {
+        let dir = tempfile::tempdir()?;
+        let script = format!("echo $TENURE_SLOT; mkdir {}/tried && exit 7; exec sleep 100", dir.path().display());
+        let mut running = start(world, &["once", "--every=50years", "report"], &script)?;
+        let slot = running.line().await?;
+        assert_eq!(first_note(&mut running).await?, format!("tenure: report: slot {slot} has failed with exit code 7"));
+        assert_eq!(running.line().await?, slot);
+        stop(running).await?;
+        for wrong in [&["--every=0s"][..], &["--every=1h", "monday"], &["--every=1h", "--again"], &[]] {
+            assert_eq!(
+                code(world, &[&["once", "report"], wrong, &["--", "true"]].concat()).await?.0,
+                Some(2),
+                "{wrong:?}"
+            );
+        }
+        forget_all(world).await
+    })
+    .await
+}

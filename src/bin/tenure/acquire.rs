@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tenure::{Error, Health, Result, Session};
+use tenure::{Error, Result, Session};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::ahead::ahead;
@@ -16,6 +16,7 @@ use crate::held::Hold;
 use crate::options::{HoldOptions, OnRevocation, Patience};
 use crate::output::{HoldEvent, Output, describe};
 use crate::run;
+use crate::schedule;
 use crate::signals::{FORWARDED, Signals};
 use crate::terminal;
 
@@ -88,13 +89,27 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
 }
 
 pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<Exit, Failure> {
-    let Once { name, slot, at_most_once, keep: memory, options } = once;
+    let Once { name, slot, every, again, at_most_once, keep: memory, options } = once;
     if options.command.is_empty() {
         return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
     }
+    let job = |session: &Session| {
+        let job = session.once(&name);
+        let job = if let Some(memory) = memory { job.keep(memory) } else { job };
+        if at_most_once { job.at_most_once() } else { job }
+    };
+    if let Some(period) = every {
+        let follow = async |session: &Session, signals: &mut Signals| {
+            schedule::follow(session, job(session).claim_every(period)?, &options, signals, output).await
+        };
+        return in_session(common, &options, None, &Wish::new(&name, None), follow).await;
+    }
+    let slot = slot.expect("the command line has a slot or a period");
     let acquire = async |session: Session, _| -> Result<Waited> {
-        let job = session.once(&name).keep(memory);
-        let job = if at_most_once { job.at_most_once() } else { job };
+        let job = job(&session);
+        if again {
+            job.forget(&slot).await?;
+        }
         Ok(job.claim(&slot).await?.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
     };
     keep(common, &options, None, Wish::new(&name, None), acquire, output).await
@@ -141,8 +156,7 @@ enum Waited {
     HasRun,
 }
 
-/// Opens a session, gets the hold, keeps it, and closes the session. If etcd can be reached, no key and no lease is
-/// left.
+/// Gets the hold, and keeps it while the command runs or until Ctrl-C.
 async fn keep(
     common: &Common,
     options: &HoldOptions,
@@ -151,34 +165,49 @@ async fn keep(
     acquire: impl AsyncFnOnce(Session, Option<Duration>) -> Result<Waited>,
     output: Output,
 ) -> Result<Exit, Failure> {
+    let work = async |session: &Session, signals: &mut Signals| {
+        let waited = tokio::select! {
+            // What arrived before the command began is not for the command.
+            biased;
+            signal = signals.ending() => Err(signal),
+            // The limit of the call itself comes first, and knows more.
+            hold = timeout(wish.patience().saturating_add(2 * LATER), wait(session, options, &wish, acquire, output)) => {
+                Ok(hold.unwrap_or_else(|_| Err(no_answer(common))))
+            }
+        };
+        match waited {
+            Ok(Ok(None)) => Ok(Exit::SUCCESS),
+            Ok(Ok(Some(hold))) if options.command.is_empty() => until_interrupted(hold, options, signals, output).await,
+            Ok(Ok(Some(hold))) => run::command(session, hold, options, signals, output).await,
+            Ok(Err(failure)) => Err(failure),
+            Err(signal) => Ok(Exit::by(signal)),
+        }
+    };
+    in_session(common, options, direct, &wish, work).await
+}
+
+fn no_answer(common: &Common) -> Failure {
+    Failure::of_cluster(&common.endpoints, Error::Unknown)
+}
+
+/// Opens a session for `work`, and closes it afterwards. If etcd can be reached, no key and no lease is left.
+async fn in_session(
+    common: &Common,
+    options: &HoldOptions,
+    direct: Option<String>,
+    wish: &Wish<'_>,
+    work: impl AsyncFnOnce(&Session, &mut Signals) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
     if !options.command.is_empty() && options.ttl < MIN_TTL_OF_COMMAND {
         let reason = "--ttl must be 3s or more with a command, so that there is time between SIGTERM and SIGKILL";
         return Err(Failure::new(USAGE, reason));
     }
     let mut signals = Signals::listen(&FORWARDED)?;
-    let no_answer = || Failure::of_cluster(&common.endpoints, Error::Unknown);
     let session = tokio::select! {
-        session = timeout(wish.patience(), connect::session(common, options, direct)) => session.map_err(|_| no_answer())??,
+        session = timeout(wish.patience(), connect::session(common, options, direct)) => session.map_err(|_| no_answer(common))??,
         signal = signals.ending() => return Ok(Exit::by(signal)),
     };
-    let waited = tokio::select! {
-        // What arrived before the command began is not for the command.
-        biased;
-        signal = signals.ending() => Err(signal),
-        // The limit of the call itself comes first, and knows more.
-        hold = timeout(wish.patience().saturating_add(2 * LATER), wait(&session, options, &wish, acquire, output)) => {
-            Ok(hold.unwrap_or_else(|_| Err(no_answer())))
-        }
-    };
-    let mut ended = match waited {
-        Ok(Ok(None)) => Ok(Exit::SUCCESS),
-        Ok(Ok(Some(hold))) if options.command.is_empty() => {
-            until_interrupted(hold, options, &mut signals, output).await
-        }
-        Ok(Ok(Some(hold))) => run::command(&session, hold, options, &mut signals, output).await,
-        Ok(Err(failure)) => Err(failure),
-        Err(signal) => Ok(Exit::by(signal)),
-    };
+    let mut ended = work(&session, &mut signals).await;
     // A lost hold has nothing to release. After a time limit, the caller waits for the answer. So this does not wait long.
     let is_over = wish.limit.is_some() && ended.is_err() || matches!(ended, Ok(Exit::Code(LOST)));
     let limit = if is_over { Duration::from_millis(500) } else { Duration::MAX };
@@ -214,19 +243,14 @@ async fn wait(
     };
     match waited {
         Waited::Held(hold) => {
-            // While renewals fail, a command would have to end at once.
-            let mut health = session.health();
-            tokio::select! {
-                loss = hold.lost() => return Err(Failure::of(name, &loss.into())),
-                _ = health.wait_for(Health::is_safe) => {}
-            }
+            hold.safe(session).await.map_err(|loss| Failure::of(name, &loss.into()))?;
             let aside = !options.command.is_empty();
             output.hold(HoldEvent::Held, &hold, aside);
             Ok(Some(hold))
         }
         Waited::HasRun => {
             if !options.quiet {
-                output.note(format_args!("{name}: skipped: this slot has run before"));
+                output.note(format_args!("{name}: skipped: this slot has run before; --again repeats it"));
             }
             Ok(None)
         }

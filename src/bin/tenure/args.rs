@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tenure::FencingToken;
 
+use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Parser, Subcommand};
 
 use crate::options::{HoldOptions, Patience, Scope, duration, namespace};
@@ -116,6 +117,9 @@ pub(crate) enum Request {
     ///
     /// For jobs that cron starts on several machines at once. One of them runs CMD. The others wait until CMD has ended, and
     /// return 0 without running it. If CMD fails, or its machine crashes, the next one runs it.
+    ///
+    /// With --every it needs no cron, and runs until a signal ends it. It makes up for the last slot that was missed, so a
+    /// new job runs at once. All machines together try a slot five times.
     ///
     /// CMD runs under the lock JOB, as with `lock`.
     #[command(after_help = ONCE_EXAMPLES, after_long_help = ONCE_EXAMPLES)]
@@ -301,13 +305,20 @@ pub(crate) struct Once {
     #[arg(value_name = "JOB")]
     pub(crate) name: String,
     /// Which run of the job this is, such as the time for which it is due: the same word on every machine.
-    pub(crate) slot: String,
+    #[arg(required_unless_present = "every")]
+    pub(crate) slot: Option<String>,
+    /// Stay, and run CMD once in each period of this length: 1h is every full hour, 1d midnight in UTC.
+    #[arg(long, value_name = "DURATION", conflicts_with_all = ["slot", "again"], value_parser = duration)]
+    pub(crate) every: Option<Duration>,
+    /// Run the slot even if it has run before.
+    #[arg(long)]
+    pub(crate) again: bool,
     /// If the command fails or its machine crashes, do not run it again elsewhere.
     #[arg(long)]
     pub(crate) at_most_once: bool,
-    /// Remember for this long that the slot has run.
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration)]
-    pub(crate) keep: Duration,
+    /// Remember for this long that the slot has run. With --every: beyond its period, and 1h by default.
+    #[arg(long, value_name = "DURATION", default_value = "7d", default_value_if("every", IsPresent, None), value_parser = duration)]
+    pub(crate) keep: Option<Duration>,
     #[command(flatten)]
     pub(crate) options: HoldOptions,
 }

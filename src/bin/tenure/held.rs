@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use tenure::{Guard, Leadership, Number, Result, Slot};
+use tenure::{Guard, Health, Leadership, Loss, Number, Result, Session, Slot};
 
 /// A lock, a leadership, a number, or the right to run a slot of a job.
 #[derive(Debug)]
@@ -14,6 +14,15 @@ pub(crate) enum Hold {
 }
 
 impl Hold {
+    /// Waits while renewals fail, because a command would have to end at once.
+    pub(crate) async fn safe(&self, session: &Session) -> Result<(), Loss> {
+        let mut health = session.health();
+        tokio::select! {
+            loss = self.lost() => Err(loss),
+            _ = health.wait_for(Health::is_safe) => Ok(()),
+        }
+    }
+
     /// Releases it after a command that ended with this exit code, or after none.
     pub(crate) async fn release(self, code: u8) -> Result<()> {
         match self {

@@ -1,4 +1,5 @@
-//! Prints the crate's warnings that etcd cannot be reached. For everything else the command has words of its own.
+//! Prints the crate's warnings that etcd cannot be reached, or that a slot is given up. For everything else the command
+//! has words of its own.
 
 use std::fmt::Debug;
 
@@ -14,7 +15,8 @@ use crate::output::Output;
 /// Runs `work`, and prints warnings meanwhile. The session's thread only sends them, so a blocked terminal cannot stop it.
 pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> T {
     let (sender, mut warnings) = unbounded_channel();
-    let wanted = Targets::new().with_target("tenure::reach::warnings", Level::WARN);
+    let wanted =
+        Targets::new().with_target("tenure::reach::warnings", Level::WARN).with_target("tenure::once", Level::ERROR);
     tracing_subscriber::registry().with(Forward(sender)).with(wanted).init();
     tokio::pin!(work);
     loop {
@@ -30,11 +32,11 @@ struct Forward(UnboundedSender<String>);
 
 impl<S: Subscriber> Layer<S> for Forward {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let mut parts = Vec::new();
         event.record(&mut |field: &Field, value: &dyn Debug| {
-            if field.name() == "message" {
-                // The command may have ended.
-                let _ = self.0.send(format!("{value:?}"));
-            }
+            parts.push(if field.name() == "message" { format!("{value:?}") } else { format!("{field} {value:?}") });
         });
+        // The command may have ended.
+        let _ = self.0.send(parts.join(", "));
     }
 }

@@ -35,6 +35,7 @@ mod queues;
 mod reader;
 mod revoke;
 mod run;
+mod schedule;
 mod serve;
 mod signals;
 mod terminal;

@@ -28,6 +28,8 @@ pub(crate) const FORWARDED: [Signal; 9] = [
 
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
+    /// The last signal that has arrived here and ends a process, even if it was passed on to the command.
+    pub(crate) told_to_end: Option<Signal>,
     /// SIGINT has arrived here.
     interrupted: bool,
     /// SIGINT has ended the command while it had the terminal.
@@ -46,7 +48,7 @@ impl Signals {
         let heard = wanted.iter().filter(|wanted| ignored & (1 << (wanted.as_raw() - 1)) == 0);
         let streams = heard.map(|&wanted| Ok((wanted, signal(SignalKind::from_raw(wanted.as_raw()))?)));
         let streams = streams.collect::<io::Result<_>>()?;
-        Ok(Self { streams, interrupted: false, command_interrupted: false, command_ended: None })
+        Ok(Self { streams, told_to_end: None, interrupted: false, command_interrupted: false, command_ended: None })
     }
 
     /// The next one that ends a process and was not for the command. Meanwhile Ctrl-Z stops this process. Ignores the
@@ -75,6 +77,9 @@ impl Signals {
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
+        if ENDING.contains(&signal) {
+            self.told_to_end = Some(signal);
+        }
         self.interrupted |= signal == Signal::INT;
         signal
     }
