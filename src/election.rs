@@ -4,6 +4,7 @@ mod give_way;
 mod leader;
 mod leadership;
 mod observe;
+mod priority;
 mod role;
 mod run;
 mod shared;
@@ -17,6 +18,7 @@ use self::give_way::Candidacy;
 pub use self::leader::Leader;
 pub use self::leadership::Leadership;
 pub use self::observe::{Observation, Observations};
+use self::priority::Preference;
 pub use self::shared::Role;
 use self::shared::Shared;
 use crate::error::Result;
@@ -32,6 +34,10 @@ use etcd_client::KeyValue;
 /// A fair leader election. One candidate leads at a time, in the order in which they joined.
 ///
 /// Most services need only [`run`](Self::run). It campaigns, leads, and campaigns again, until you tell it to stop.
+///
+/// The candidate that has stood longest leads. After a rolling restart, the replica that restarted first therefore leads
+/// all elections of a service. To spread several such tasks over the replicas, use [`Partitions`](crate::Partitions) with
+/// one partition for each task.
 ///
 /// Go's `concurrency.Election` and `etcdctl elect` can take part in the same election.
 ///
@@ -56,6 +62,7 @@ use etcd_client::KeyValue;
 pub struct Election {
     pub(crate) queue: QueueHandle,
     grace: Duration,
+    preference: Preference,
     /// One for all clones.
     shared: Arc<Shared>,
 }
@@ -70,6 +77,7 @@ impl Session {
         Election {
             queue: QueueHandle::new(self, name.as_ref()).waiting_by(|| Some(Box::<Candidacy>::default())),
             grace: Duration::ZERO,
+            preference: Preference::new(self.ttl()),
             shared: Arc::default(),
         }
     }
@@ -80,6 +88,49 @@ impl Election {
     #[must_use]
     pub fn name(&self) -> &str {
         self.queue.as_str()
+    }
+
+    /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
+    /// hands over to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
+    ///
+    /// The oldest candidate is still elected first. It leads for the [`min_term`](Self::min_term). Then the candidates
+    /// before the preferred one queue again at the back, as in [`transfer_to`](Leadership::transfer_to), and the term ends
+    /// as in [`step_down`](Self::step_down).
+    ///
+    /// The term goes on if the preferred candidate does not answer, or if a candidate before it cannot give way, such as a
+    /// Go client. A leader that knows no priorities never hands over.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let session = tenure::Session::open(etcd.client().await?).await?;
+    /// # let shutdown = tokio_util::sync::CancellationToken::new();
+    /// # let (zone, stop) = ("main", shutdown.clone());
+    /// # let work = |_| async { stop.cancel() };
+    /// let priority = if zone == "main" { 10 } else { 0 };
+    /// session.election("scheduler").priority(priority).run("10.0.0.7:8080", shutdown, work).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// `cargo run --example preferred` has a standby that leads only while the main replica is away.
+    pub fn priority(mut self, priority: u32) -> Self {
+        self.preference.priority = priority;
+        self
+    }
+
+    /// Sets how long this replica leads before it hands over to a higher [`priority`](Self::priority). It also has to be
+    /// a candidate for this long, without failing renewals, before its own priority counts.
+    ///
+    /// The default is three TTLs, so that a lease has to prove itself. After each term that was shorter than ten times
+    /// `min_term`, the replica has to be a candidate twice as long, up to 64 times `min_term`. So a preferred replica that
+    /// fails again and again interrupts the others less and less often.
+    pub fn min_term(mut self, min_term: Duration) -> Self {
+        self.preference.min_term = min_term;
+        self
     }
 
     /// Joins the election with `value`, and waits until this candidate leads. All earlier candidates come first.

@@ -50,9 +50,9 @@ impl Election {
     ///
     /// For each term, `run` calls `work`, and drives the future that it returns. The term ends in one of these ways:
     ///
-    /// - **At shutdown, if renewals fail, and after [`step_down`](Self::step_down)**, [`ending`](Leadership::ending)
-    ///   fires. `run` drops the work after the [`grace`](Self::grace) period, and at the deadline at the latest. Then
-    ///   it resigns.
+    /// - **At shutdown, if renewals fail, after [`step_down`](Self::step_down), and for a higher
+    ///   [`priority`](Self::priority)**, [`ending`](Leadership::ending) fires. `run` drops the work after the
+    ///   [`grace`](Self::grace) period, and at the deadline at the latest. Then it resigns.
     /// - **If the leadership is lost**, `run` drops the work at once.
     /// - **If the work returns**, `run` resigns and campaigns again, behind the other candidates.
     ///
@@ -65,6 +65,31 @@ impl Election {
     /// from 10 ms up to the TTL, until a term lasts that long. A random part of up to the same length is added to each.
     /// During a pause, this replica is no candidate. If your work can fail, or is finished at some point, use
     /// [`try_run`](Self::try_run).
+    ///
+    /// # Examples
+    ///
+    /// The work may borrow what it needs. If it has to own something, as in a spawned task, clone that for each term. An
+    /// `async move |term|` closure that captures does not compile here: it "does not implement `FnMut`".
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let election = tenure::Session::open(etcd.client().await?).await?.election("scheduler");
+    /// # let shutdown = tokio_util::sync::CancellationToken::new();
+    /// # let state = std::sync::Arc::new(shutdown.clone());
+    /// # async fn lead(state: &tokio_util::sync::CancellationToken, _: std::sync::Arc<tenure::Leadership>) { state.cancel() }
+    /// // Borrows `state`.
+    /// election.clone().run("10.0.0.7:8080", shutdown.clone(), |term| lead(&state, term)).await?;
+    ///
+    /// // Owns `state`, which is an `Arc`. Put what the work changes into a mutex.
+    /// let leading = tokio::spawn(election.run("10.0.0.7:8080", shutdown, move |term| {
+    ///     let state = state.clone();
+    ///     async move { lead(&state, term).await }
+    /// }));
+    /// # Ok(leading.await??)
+    /// # }
+    /// ```
     ///
     /// `cargo run --example failover` runs three replicas, and ends one by a crash and one by a signal.
     ///
@@ -145,6 +170,18 @@ impl Election {
     ///
     /// Returns `true` once etcd has confirmed, and `false` if this replica does not lead.
     ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn database_answers() -> bool { true }
+    /// # async fn check_health(election: tenure::Election) -> tenure::Result<()> {
+    /// if !database_answers().await {
+    ///     election.step_down().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     ///
     /// [`Error::Lost`] if the leadership was lost before the replica could resign. The term has ended in this case,
@@ -179,11 +216,13 @@ impl Election {
     {
         let ttl = self.queue.session().ttl();
         let mut pauses = retry::delays_up_to(ttl);
+        let mut probation = self.preference.min_term;
         loop {
             let term = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(None),
                 term = self.campaign(value.clone()) => Arc::new(term?),
+                never = self.preference.announce(&self.queue, probation) => match never {},
             };
             // Its work would have to end at once. The term waits for the renewals, and is not given up.
             tokio::select! {
@@ -208,6 +247,7 @@ impl Election {
             if let Some(result) = ended? {
                 return Ok(Some(result));
             }
+            probation = self.preference.next_probation(probation, elected.elapsed());
             if elected.elapsed() >= ttl {
                 pauses = retry::delays_up_to(ttl);
                 continue;
@@ -234,6 +274,7 @@ impl Election {
         let ending = async {
             tokio::select! {
                 () = shutdown.cancelled() => term.ending.cancel(),
+                () = self.preference.outranked(&self.queue, term) => term.ending.cancel(),
                 () = term.ending.cancelled() => {}
             }
             sleep(self.grace).await;

@@ -65,8 +65,12 @@ impl Leadership {
     /// moved to the back stay there.
     pub async fn transfer_to(&self, identity: impl AsRef<str>) -> Result<()> {
         let _alone = self.transferring.lock().await;
-        let transfer =
-            Transfer { term: self, queue: QueueHandle::new(self.session(), self.name()), to: identity.as_ref() };
+        let transfer = Transfer {
+            term: self,
+            queue: QueueHandle::new(self.session(), self.name()),
+            to: identity.as_ref(),
+            preferred: None,
+        };
         if !self.is_valid() {
             return Err(self.lost().await.into());
         }
@@ -79,12 +83,21 @@ impl Leadership {
         tracing::info!(name = self.name(), token = %self.token(), to, "the leadership is handed over");
         transfer.go(heir).await
     }
+
+    /// Makes `heir` the next in the queue, if it answers. The term goes on.
+    pub(super) async fn clear_the_way_for(&self, heir: &Waiter) -> Result<()> {
+        let _alone = self.transferring.lock().await;
+        let queue = QueueHandle::new(self.session(), self.name());
+        Transfer { term: self, queue, to: heir.identity(), preferred: Some(heir) }.clear_the_way().await.map(drop)
+    }
 }
 
 struct Transfer<'a> {
     term: &'a Leadership,
     queue: QueueHandle,
     to: &'a str,
+    /// The successor, if its priority chose it. It has to agree, too: it may have crashed since it stated its priority.
+    preferred: Option<&'a Waiter>,
 }
 
 /// The outcome of the transaction in which the leader resigns.
@@ -105,21 +118,23 @@ impl Transfer<'_> {
         if let Some((other, _)) = between.iter().find(|(_, owner)| *owner == Owner::Other) {
             return Err(cannot_be_asked(other));
         }
-        if between.is_empty() {
+        if between.is_empty() && self.preferred.is_none() {
             return Ok((heir, None));
         }
         let (core, name) = (self.queue.session().core(), self.queue.name()?);
         let between: Vec<Waiter> = between.into_iter().map(|(waiter, _)| waiter).collect();
-        let asked: Vec<i64> = between.iter().map(|waiter| waiter.token().0).collect();
+        let asked: Vec<Waiter> = between.iter().chain(self.preferred).cloned().collect();
         let note = || OwnKey::message(core, self.term.held_lease(), name.beside(REQUESTS));
         let notes = [note(), note()];
         let write = async |stage| {
-            let request = Request { to: self.to.into(), asked: asked.clone(), stage, repeats: false };
+            let asked = if stage == Stage::Prepare { &asked } else { &between };
+            let asked = asked.iter().map(|waiter| waiter.token().0).collect();
+            let request = Request { to: self.to.into(), asked, stage, repeats: false };
             let [one, other] = &notes;
             Ok::<_, Error>([one.write_soon(to_bytes(&request)).await?, other.write_soon(request.repeated()).await?])
         };
         let requests = write(Stage::Prepare).await?;
-        self.hear(requests, &between).await?;
+        self.hear(requests, &asked).await?;
         // Nobody moves for one that is gone.
         self.heir_stands(&heir).await?;
         write(Stage::Commit).await?;
@@ -143,7 +158,10 @@ impl Transfer<'_> {
             return Err(self.term.why_gone().await.into());
         }
         candidates.remove(0);
-        let named = candidates.iter().position(|(candidate, _)| candidate.identity() == self.to);
+        let named = candidates.iter().position(|(candidate, _)| match self.preferred {
+            Some(heir) => candidate.token() == heir.token(),
+            None => candidate.identity() == self.to,
+        });
         let named = named.ok_or_else(|| self.not_a_candidate())?;
         let (heir, _) = candidates.swap_remove(named);
         candidates.truncate(named);

@@ -8,5 +8,6 @@ mod group;
 mod large_fleet;
 mod leading;
 mod partitions;
+mod priority;
 mod registration;
 mod transfer;

@@ -1,0 +1,141 @@
+//! Preferred leaders. The oldest key still leads, so clients that know no priorities can share the election.
+//!
+//! 1. A candidate announces its priority in a key beside the queue, after a probation in which no renewal failed.
+//! 2. A leader reads these keys after its minimum term, and gives way only to a higher priority than its own.
+//! 3. The leader's work goes on until the preferred candidate has answered and is next in the queue.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::give_way::to_bytes;
+use super::leadership::Leadership;
+use crate::error::Result;
+use crate::lock::queue_handle::QueueHandle;
+use crate::name::is_child;
+use crate::owner::lease_of;
+use crate::printable::printable;
+use crate::queue::queries;
+use crate::session::list_watch::ListWatch;
+use crate::session::own_key::OwnKey;
+use crate::session::paged_read::Read;
+use etcd_client::KeyValue;
+
+/// Where the announcements lie, beside the queue.
+const ROOM: &str = "priority";
+
+/// A term of so many minimum terms shows that a replica is well.
+const GOOD_TERM: u32 = 10;
+
+/// The longest probation, in minimum terms.
+const MAX_PROBATION: u32 = 64;
+
+/// The priority of the candidate that has the same lease as this message.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Announcement {
+    priority: u32,
+}
+
+/// How much a replica should lead, and how soon that counts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Preference {
+    pub(super) priority: u32,
+    pub(super) min_term: Duration,
+}
+
+impl Preference {
+    pub(super) fn new(ttl: Duration) -> Self {
+        Self { priority: 0, min_term: 3 * ttl }
+    }
+
+    /// Returns the probation that follows the `last` one and a term of this length.
+    pub(super) fn next_probation(self, last: Duration, term: Duration) -> Duration {
+        if term / GOOD_TERM >= self.min_term {
+            self.min_term
+        } else {
+            last.saturating_mul(2).min(self.min_term.saturating_mul(MAX_PROBATION))
+        }
+    }
+
+    /// Announces a candidate's priority whenever its lease has been safe for `probation`, until this is dropped.
+    pub(super) async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
+        let (core, mut health) = (queue.session().core(), queue.session().health());
+        // The campaign reports a bad name and a closed session.
+        while self.priority > 0
+            && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
+        {
+            let key = OwnKey::message(core, &lease, name.beside(ROOM));
+            let announcing = async {
+                sleep(probation).await;
+                while let Err(error) = key.write(to_bytes(&Announcement { priority: self.priority })).await {
+                    tracing::warn!(name = queue.as_str(), %error, "a candidate cannot announce its priority");
+                    sleep(lease.ttl).await;
+                }
+                pending().await
+            };
+            tokio::select! {
+                () = lease.over() => {}
+                _ = health.wait_for(|health| !health.is_safe()) => {}
+                () = announcing => {}
+            }
+            drop((key, lease));
+            core.safe().await;
+        }
+        pending().await
+    }
+
+    /// Completes when the term has lasted its minimum, and a candidate with a higher priority is next in the queue.
+    pub(super) async fn outranked(self, queue: &QueueHandle, term: &Leadership) {
+        sleep(self.min_term).await;
+        let mut logged = None;
+        // Boxed, since every `run` would carry these kilobytes.
+        while let Err(error) = Box::pin(self.make_way(queue, term)).await {
+            if logged.replace(error.to_string()) != logged {
+                tracing::warn!(name = queue.as_str(), %error, "the leader cannot hand over to a higher priority");
+            }
+            sleep(queue.session().ttl()).await;
+        }
+    }
+
+    /// Waits for better candidates, and makes the best one that can be reached the next in the queue.
+    async fn make_way(self, queue: &QueueHandle, term: &Leadership) -> Result<()> {
+        let (core, name) = (queue.session().core(), queue.name()?);
+        let prefix = name.beside(ROOM);
+        let mut announcements = ListWatch::over_prefix(core, prefix.clone());
+        loop {
+            let better = self.better(&prefix, &announcements.next().await?);
+            if better.is_empty() {
+                continue;
+            }
+            let mut keys = queue.list(Read::Keys).await?;
+            keys.retain(|kv| kv.create_revision() > term.token().0 && better.contains_key(&lease_of(kv)));
+            keys.sort_by_key(|kv| Reverse(better[&lease_of(kv)]));
+            let mut outcome = Ok(());
+            for (heir, _) in queries::candidates(core, &name, &keys).await? {
+                outcome = term.clear_the_way_for(&heir).await;
+                if outcome.is_ok() {
+                    let to = &*printable(heir.identity());
+                    tracing::info!(name = queue.as_str(), to, "the leader hands over to a higher priority");
+                    return Ok(());
+                }
+            }
+            outcome?;
+            // None of them has a key in the queue at the moment.
+            sleep(queue.session().ttl()).await;
+            announcements.read_again();
+        }
+    }
+
+    /// Returns the announced priorities above this one, by lease.
+    fn better(self, prefix: &str, announcements: &[KeyValue]) -> HashMap<i64, u32> {
+        let better = |kv: &KeyValue| {
+            let Announcement { priority } = serde_json::from_slice(kv.value()).ok()?;
+            (is_child(prefix, kv.key()) && priority > self.priority).then(|| (lease_of(kv), priority))
+        };
+        announcements.iter().filter_map(better).collect()
+    }
+}

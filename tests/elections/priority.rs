@@ -1,0 +1,161 @@
+//! The candidate with the highest priority gets to lead, and leaders change seldom.
+
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::common::etcdctl::Etcdctl;
+use crate::common::log::Log;
+use crate::common::{TestResult, World, equals, on_both, on_etcd, until};
+use tenure::Election;
+use tenure::testing::FakeEtcd;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+const TTL: Duration = Duration::from_secs(10);
+const BRIEF: Duration = Duration::from_millis(50);
+
+/// Replicas that run until this is dropped.
+#[derive(Default)]
+struct Fleet {
+    replicas: JoinSet<tenure::Result<()>>,
+    terms: Arc<Mutex<Vec<&'static str>>>,
+}
+
+impl Fleet {
+    /// Returns when the replica is a candidate.
+    async fn start(&mut self, name: &'static str, election: &Election) {
+        let terms = self.terms.clone();
+        self.replicas.spawn(election.clone().run(name, CancellationToken::new(), move |_| {
+            terms.lock().unwrap().push(name);
+            pending()
+        }));
+        let stands = async || election.candidates().await.unwrap().iter().any(|one| one.value() == name.as_bytes());
+        until("it is a candidate", stands).await;
+    }
+
+    fn terms(&self) -> Vec<&'static str> {
+        self.terms.lock().unwrap().clone()
+    }
+}
+
+async fn election(world: &World) -> tenure::Result<Election> {
+    Ok(world.session().await?.election("e").min_term(BRIEF))
+}
+
+/// All sessions of a test have the same identity, so that cannot tell the successor.
+#[tokio::test]
+async fn the_best_candidate_leads_next_with_nobody_in_between() -> TestResult {
+    on_both(async |world: &World| {
+        let (mut fleet, first) = (Fleet::default(), election(world).await?.campaign("first").await?);
+        for (name, priority) in [("oldest", 0), ("plain", 0), ("better", 5), ("best", 10), ("as good", 10)] {
+            fleet.start(name, &election(world).await?.priority(priority)).await;
+        }
+        equals("priorities", 3, async || world.keys("~session/priority/e/").await.len()).await;
+        first.resign().await?;
+        equals("terms", vec!["oldest", "best"], async || fleet.terms()).await;
+        equals("candidates", 5, async || world.keys("e/").await.len()).await;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_term_goes_on_while_a_go_client_is_in_between() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (mut fleet, log) = (Fleet::default(), Log::default());
+        // With a single subscriber, tracing lets the thread of another test switch an event off for all.
+        let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+        let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
+        let standby = world.etcd.session(TTL / 2).await?.election("e").min_term(BRIEF);
+        fleet.start("standby", &standby).await;
+        let go = Etcdctl::run(world, &["elect", "e", "go"])?;
+        equals("candidates", 2, async || world.keys("e/").await.len()).await;
+        fleet.start("main", &election(world).await?.priority(1)).await;
+        until("it has tried", async || String::from_utf8_lossy(&log.0.lock().unwrap()).contains("cannot hand over"))
+            .await;
+        assert!(standby.term().is_some_and(|term| !term.ending().is_cancelled()));
+
+        drop(go);
+        world.client().lease_revoke(standby.candidates().await?[1].lease()).await?;
+        equals("terms", vec!["standby", "main"], async || fleet.terms()).await;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_term_has_its_minimum_and_its_grace_and_equals_never_take_over() -> TestResult {
+    let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
+    fleet.start("standby", &etcd.session(TTL).await?.election("e").grace(TTL)).await;
+    for name in ["main", "equal"] {
+        fleet.start(name, &etcd.session(TTL).await?.election("e").priority(1).min_term(BRIEF)).await;
+    }
+    sleep(4 * TTL - TTL / 10).await;
+    assert_eq!(fleet.terms(), ["standby"]);
+    sleep(TTL / 5).await;
+    assert_eq!(fleet.terms(), ["standby", "main"]);
+    let revision = etcd.revision();
+    sleep(60 * TTL).await;
+    assert_eq!(etcd.revision(), revision);
+    Ok(())
+}
+
+/// Its keys stay until its lease expires, and nobody would lead for that long.
+#[tokio::test(start_paused = true)]
+async fn a_candidate_that_has_crashed_is_not_handed_over_to() -> TestResult {
+    let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
+    let (standby, main) = (etcd.session(TTL).await?.election("e"), etcd.session(60 * TTL).await?);
+    fleet.start("standby", &standby).await;
+    fleet.start("main", &main.election("e").priority(1).min_term(BRIEF)).await;
+    sleep(TTL).await;
+    etcd.disconnect(&main);
+    sleep(10 * TTL).await;
+    assert!(standby.term().is_some() && fleet.terms() == ["standby"]);
+    etcd.reconnect(&main);
+    equals("terms", vec!["standby", "main"], async || fleet.terms()).await;
+    Ok(())
+}
+
+/// The preferred replica is well and cut off in turns, ten times.
+#[tokio::test(start_paused = true)]
+async fn alternating_health_changes_the_leader_a_few_times_only() -> TestResult {
+    for (well, changes) in [(TTL, 0), (5 * TTL, 2)] {
+        let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
+        let main = etcd.session(TTL).await?;
+        fleet.start("standby", &etcd.session(TTL).await?.election("e")).await;
+        fleet.start("main", &main.election("e").priority(1)).await;
+        for _ in 0..10 {
+            sleep(well).await;
+            etcd.disconnect(&main);
+            sleep(2 * TTL).await;
+            etcd.reconnect(&main);
+        }
+        assert_eq!(fleet.terms().len() - 1, changes, "well for {well:?}");
+        sleep(8 * TTL).await;
+        assert_eq!(fleet.terms().last(), Some(&"main"));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_loss_of_the_preferred_leader_costs_two_changes_and_it_returns_later_each_time() -> TestResult {
+    on_both(async |world: &World| {
+        let (mut fleet, main, begun) = (Fleet::default(), election(world).await?.priority(2), Instant::now());
+        fleet.start("main", &main).await;
+        for name in ["standby", "equal"] {
+            fleet.start(name, &election(world).await?.priority(1)).await;
+        }
+        for losses in 1..=3 {
+            equals("candidates", 3, async || world.keys("e/").await.len()).await;
+            world.client().lease_revoke(main.term().ok_or("it does not lead")?.lease()).await?;
+            equals("changes", 2 * losses, async || fleet.terms().len() - 1).await;
+            assert_eq!(fleet.terms().last(), Some(&"main"));
+        }
+        // On a busy machine, a real term can be long enough to count as a good one.
+        assert!(!world.is_fake() || begun.elapsed() >= (2 + 4 + 8) * BRIEF);
+        Ok(())
+    })
+    .await
+}
