@@ -218,6 +218,7 @@ pub(crate) enum Kind {
     Read,
     Write,
     Permits,
+    Number,
     /// Several mutexes at once.
     Several,
     Election,

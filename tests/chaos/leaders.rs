@@ -7,12 +7,50 @@ use tenure::{Election, Error, Leadership};
 use tokio::time::{sleep, timeout};
 
 use crate::check::successes::NOBODY;
-use crate::held::{Way, end, samples};
-use crate::history::{How, Kind, Left, Outcome, Process, Share, What};
-use crate::work::millis;
+use crate::held::{SAMPLE, Way, end, samples};
+use crate::history::{How, Kind, Left, Outcome, Process, SECOND, Share, What, now};
+use crate::work::{Work, millis};
 use crate::worker::{ASK, Worker};
 
 pub(crate) const OFFICE: &str = "office";
+
+/// The election whose candidates have priorities.
+pub(crate) const RANKED: &str = "ranked";
+
+/// Stands again and again, with a priority that grows with the time. So the newest candidate is the preferred one, and
+/// has to pass all others.
+pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
+    while !worker.finish.is_cancelled() {
+        let (ask, shutdown) = (worker.next_ask(), worker.finish.child_token());
+        worker.log.say(What::Asked { ask, name: RANKED.to_owned(), kind: Kind::Election, how: How::Run });
+        let priority = u32::try_from(now() / SECOND).expect("the machine has not run for a century");
+        let election = worker.session.election(RANKED).priority(priority).min_term(millis(200)).grace(millis(100));
+        let run = election.clone().run(worker.session.identity(), shutdown.clone(), async |term| {
+            let (hold, key) = (Worker::hold(&term), term.key().to_owned());
+            worker.log.say(What::Granted { ask: worker.next_ask(), hold, key, share: Share::ALONE });
+            let (work, ending) = (Work::begin(&worker, &term), term.ending());
+            while !ending.is_cancelled() {
+                work.sample(&term);
+                sleep(SAMPLE).await;
+            }
+            if worker.session.health().borrow().is_safe() && !worker.finish.is_cancelled() {
+                worker.tried("lead until a higher priority comes", !shutdown.is_cancelled());
+            }
+        });
+        let stop = async {
+            shutdown.run_until_cancelled(sleep(millis(rng.u64(1_000..3_000)))).await;
+            // A leader stays until the others have had the time to outrank it.
+            if let Some(term) = election.term() {
+                let _ = timeout(millis(8_000), term.ending().cancelled()).await;
+                let _ = timeout(millis(100), term.lost()).await;
+            }
+            shutdown.cancel();
+        };
+        let (outcome, ()) = tokio::join!(run, stop);
+        let why = outcome.map_or_else(|error| Left::Failed(format!("{error:?}")), |()| Left::GaveUp);
+        worker.log.say(What::Left { ask, why });
+    }
+}
 
 /// The election of a worker with itself: two of its candidates take turns.
 ///

@@ -1,7 +1,8 @@
 //! Random faults on a real cluster: the promises hold for real processes, too.
 //!
-//! Four worker processes use every kind of lock, several locks at once, elections, hand-overs, requests to release
-//! and observers. The commands `tenure` and `etcdctl` take part. The cluster has three members. Members, workers
+//! Four worker processes use every kind of lock, several locks at once, numbers, elections with and without priorities,
+//! hand-overs, requests to release and observers. The commands `tenure` and `etcdctl` take part.
+//! The cluster has three members. Members, workers
 //! and their connections are killed, paused, cut and slowed down, and the database is full for a while. One worker
 //! reaches the cluster through etcd's own `grpc-proxy`, and another one through its `gateway`. All events are
 //! recorded in one history, and a checker reads it afterwards. It also demands that every kind of request has
@@ -31,6 +32,7 @@ mod held;
 mod history;
 mod leaders;
 mod locks;
+mod numbers;
 #[path = "../common/proxy.rs"]
 mod proxy;
 mod requests;

@@ -115,7 +115,7 @@ async fn ticket(lock: &Lock, drops: u32, limit: Duration) -> tenure::Result<Guar
 }
 
 /// Holds for so long, or until it hears that the hold is lost, that somebody asks for it, or that all is to finish.
-async fn hold(worker: &Worker, guard: &Guard, length: Duration) {
+pub(crate) async fn hold(worker: &Worker, guard: &Guard, length: Duration) {
     tokio::select! {
         _ = guard.lost() => {}
         _ = guard.revocation_requested() => worker.log.say(What::Heard { hold: Worker::hold(guard) }),

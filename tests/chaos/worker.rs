@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check::NAMESPACE;
 use crate::history::{Event, Hold, Nanos, Process, What, now};
 use crate::together::SHELVES;
-use crate::{datagrams, leaders, requests, shares, steady, together, work};
+use crate::{datagrams, leaders, numbers, requests, shares, steady, together, work};
 
 /// The environment variable that makes a process a worker.
 pub(crate) const VARIABLE: &str = "TENURE_CHAOS_WORKER";
@@ -154,11 +154,13 @@ async fn run(config: Config, finish: CancellationToken) {
         tasks.spawn(leaders::hand_over(worker.clone(), seeds.fork()));
         tasks.spawn(leaders::deputy(worker.clone(), seeds.fork()));
     }
+    tasks.spawn(leaders::preferred(worker.clone(), seeds.fork()));
+    tasks.spawn(numbers::numbers(worker.clone(), seeds.fork()));
     tasks.spawn(shares::shares(worker.clone(), seeds.fork()));
     tasks.spawn(requests::desk(worker.clone(), seeds.fork()));
     tasks.spawn(requests::requests(worker.clone(), seeds.fork()));
-    for election in ["leader".to_owned(), leaders::OFFICE.to_owned(), leaders::deputies(worker.config.process)] {
-        tasks.spawn(work::observe(worker.clone(), election));
+    for election in ["leader", leaders::OFFICE, leaders::RANKED, &leaders::deputies(worker.config.process)] {
+        tasks.spawn(work::observe(worker.clone(), election.to_owned()));
     }
     while let Some(done) = tasks.join_next().await {
         done.expect("no workload panics");
