@@ -1,5 +1,5 @@
 //! Three replicas of a service have the same schedule: a report is due every half second. Each report is sent by one of
-//! them, even if the replica that began it stops in the middle.
+//! them. The first try fails, and another replica takes over.
 //!
 //! ```text
 //! cargo run --example cron
@@ -7,77 +7,36 @@
 
 mod common;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use tenure::SessionBuilder;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_millis(500);
-const SLOTS: u32 = 5;
-
-/// Which replicas have sent which report.
-type Sent = Arc<Mutex<BTreeMap<u32, Vec<&'static str>>>>;
+const REPORTS: usize = 4;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt::init();
     let etcd = common::etcd().await?;
-    let (start, sent) = (Instant::now() + PERIOD, Sent::default());
+    let (shutdown, has_failed, sent) = (CancellationToken::new(), Cell::new(false), RefCell::new(Vec::new()));
 
-    let mut replicas = JoinSet::new();
-    for name in ["api-2", "api-3"] {
-        replicas.spawn(replica(name, etcd.endpoints.clone(), start, sent.clone()));
-    }
-    // The third one begins the first report, and stops in the middle.
-    let stopping = tokio::spawn(stops_in_the_middle("api-1", etcd.endpoints.clone(), start));
-    sleep_until(start + PERIOD / 2).await;
-    stopping.abort();
-
-    while let Some(ended) = replicas.join_next().await {
-        ended??;
-    }
-    let sent = sent.lock().expect("nobody has panicked").clone();
-    println!("{SLOTS} reports were due, and were sent by {sent:?}");
-    anyhow::ensure!(sent.len() == SLOTS as usize && sent.values().all(|by| by.len() == 1), "not once each");
-    Ok(())
-}
-
-async fn replica(name: &'static str, endpoints: Vec<String>, start: Instant, sent: Sent) -> anyhow::Result<()> {
-    let session = SessionBuilder::connect(endpoints).identity(name).open().await?;
-    let report = session.once("examples/report");
-    for slot in 0..SLOTS {
-        sleep_until(start + PERIOD * slot).await;
-
-        // A service would take the time for which the run is due, such as `2026-11-27T03:00`.
-        let due = due(slot);
-        let ran = report.run(due, || async {
-            sleep(Duration::from_millis(50)).await; // the work
-            sent.lock().expect("nobody has panicked").entry(slot).or_default().push(name);
-        });
-        match ran.await? {
-            Some(()) => println!("{name} has sent report {slot}"),
-            None => println!("{name} finds that report {slot} was sent"),
-        }
-    }
-    session.close().await?;
-    Ok(())
-}
-
-/// Begins the first report before the others, and never finishes it.
-async fn stops_in_the_middle(name: &'static str, endpoints: Vec<String>, start: Instant) -> anyhow::Result<()> {
-    let session = SessionBuilder::connect(endpoints).identity(name).open().await?;
-    sleep_until(start - PERIOD / 5).await;
-    let work = || async {
-        println!("{name} begins report 0, and stops in the middle");
-        std::future::pending::<()>().await;
+    let replica = async |name| {
+        let session = SessionBuilder::connect(&etcd.endpoints).identity(name).open().await?;
+        let report = async |due| {
+            anyhow::ensure!(has_failed.replace(true), "{name} cannot reach the mail server");
+            println!("{name} sends the report of {}", humantime::format_rfc3339_millis(due));
+            sent.borrow_mut().push(due);
+            if sent.borrow().len() == REPORTS {
+                shutdown.cancel();
+            }
+            Ok(())
+        };
+        session.once("examples/report").every(PERIOD, shutdown.clone(), report).await?;
+        session.close().await
     };
-    session.once("examples/report").run(due(0), work).await?;
+    tokio::try_join!(replica("api-1"), replica("api-2"), replica("api-3"))?;
+    anyhow::ensure!(sent.take().is_sorted_by(|earlier, later| earlier < later), "a report was sent twice");
     Ok(())
-}
-
-/// The name of a run. The process id is in it so that the example can run twice on one etcd.
-fn due(slot: u32) -> String {
-    format!("{}+{slot}", std::process::id())
 }

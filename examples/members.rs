@@ -52,6 +52,7 @@ async fn main() -> anyhow::Result<()> {
         let session = Session::connect(&etcd.endpoints).await?;
         instances.push((start(&session, port).await?, session));
     }
+    println!("{} instances have started", balancer.group("examples/search").wait_for(3).await?.len());
     // One of them loses its database, and says so.
     let (member, _) = &instances[1];
     member.update(serde_json::to_vec(&Instance { address: "10.0.0.7:8082".into(), healthy: false })?).await?;

@@ -57,7 +57,7 @@
 //! |---|---|
 //! | `testing` | a real etcd for your tests, which you can pause, kill and restart |
 //! | `fake` | an etcd in memory for your unit tests |
-//! | `metrics` | counters and histograms, through the `metrics` facade |
+//! | `metrics` | counters, gauges and histograms, through the `metrics` facade |
 //! | `tls`, `tls-native-roots`, `tls-webpki-roots` | TLS for the connection to etcd |
 //! | `cli` | the command `tenure` for shell scripts and operators |
 //!
@@ -96,10 +96,11 @@
 //! | [`guide::fencing`] | How do etcd, SQL databases and object stores refuse late writes? |
 //! | [`guide::partitions`] | How do replicas share work that is too much for one leader? |
 //! | [`guide::direct`] | How do I hand a lock over faster than etcd commits? |
+//! | [`guide::connecting`] | How do I name etcd's members, use certificates and passwords, and move a cluster? |
 //! | [`guide::ttl`] | Which TTL should I choose? |
 //! | [`guide::migrating`] | How do I replace Go's `concurrency`, etcd-client's `lock()`, or a Redis lock? |
 //! | [`guide::rolling_in`] | How do I bring the crate into a running service? |
-//! | [`guide::questions`] | TLS, passwords, etcd 3.6, Windows, Kubernetes, blocking programs: what about them? |
+//! | [`guide::questions`] | Versions of etcd, Windows, Kubernetes, Redis, blocking programs: what about them? |
 //! | [`guide::observability`] | Which spans, warnings and metrics are there? |
 //! | [`guide::testing`] | How do I test my service without an etcd? |
 //! | [`guide::keys`] | What is stored in etcd, and which permissions does a session need? |

@@ -61,7 +61,7 @@ const KEEP: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// # }
 /// ```
 ///
-/// `cargo run --example cron` has three replicas, of which one crashes.
+/// `cargo run --example cron` has three replicas, of which one fails.
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it runs something"]
 pub struct Once {

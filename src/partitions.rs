@@ -66,6 +66,16 @@ use etcd_client::GetOptions;
 /// # }
 /// ```
 ///
+/// Three tasks that each run in one replica, and are spread over the replicas:
+///
+/// ```
+/// # async fn serve(_: &str) {}
+/// # async fn example(session: tenure::Session, shutdown: tokio_util::sync::CancellationToken) -> tenure::Result<()> {
+/// let tasks = ["billing", "mail", "clean-up"];
+/// session.partitions("tasks", 3).run("10.0.0.7:8080", shutdown, |task| serve(tasks[task.index() as usize])).await
+/// # }
+/// ```
+///
 /// `cargo run --example partitions` shows how partitions move.
 #[derive(Clone, Debug)]
 #[must_use = "a handle does nothing until it is run"]

@@ -97,7 +97,7 @@ impl Session {
 
     /// Returns a channel that always has the present state of the lease.
     ///
-    /// `cargo run --example service` uses it for a readiness probe.
+    /// `cargo run --example ready` and `cargo run --example service` use it for a readiness probe.
     #[must_use]
     pub fn health(&self) -> channel::Receiver<Health> {
         self.core().health.subscribe()

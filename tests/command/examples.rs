@@ -15,8 +15,8 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-/// They go on until they are stopped: each has a test of its own.
-const SERVERS: [&str; 2] = ["leader", "service"];
+/// They go on until they are stopped, or need an etcd: each has a test of its own.
+const APART: [&str; 5] = ["leader", "nightly", "ready", "service", "within"];
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -49,7 +49,7 @@ fn command(example: &str) -> Command {
 
 #[tokio::test]
 async fn every_example_that_ends_by_itself_succeeds() -> TestResult {
-    for example in all().iter().filter(|name| !SERVERS.contains(&name.as_str())) {
+    for example in all().iter().filter(|name| !APART.contains(&name.as_str())) {
         let mut command = command(example);
         if example == "metrics" {
             // Something else may use its own port.
@@ -112,6 +112,67 @@ async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
     while !leader.line().await?.starts_with("leading with token") {}
     let last = leader.stop().await?;
     assert!(last.iter().any(|line| line == "no longer leading"), "{last:?}");
+    Ok(())
+}
+
+#[test]
+fn the_readme_shows_the_three_programs_as_they_are() -> TestResult {
+    let readme = fs::read_to_string(Path::new(ROOT).join("README.md"))?;
+    for example in ["nightly", "within", "ready"] {
+        let source = fs::read_to_string(format!("{ROOT}/examples/{example}.rs"))?;
+        let (_comment, code) = source.split_once("\n\n").ok_or("no code")?;
+        assert!(readme.contains(code), "the README differs from examples/{example}.rs");
+    }
+    Ok(())
+}
+
+fn command_on(etcd: &Etcd, example: &str) -> Command {
+    let mut command = command(example);
+    command.env("ETCD_ENDPOINTS", &etcd.endpoints()[0]);
+    command
+}
+
+#[tokio::test]
+async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let mut nightly = Server::start(command_on(&etcd, "nightly"))?;
+    while !nightly.line().await?.starts_with("sending the report") {}
+    nightly.stop().await.map(drop)
+}
+
+#[tokio::test]
+async fn the_lock_within_three_seconds_works_or_fails_with_the_reason() -> TestResult {
+    let (etcd, frozen) = tokio::try_join!(Etcd::start(), Etcd::start())?;
+    let within = async |etcd| TestResult::Ok(timeout(LIMIT, command_on(etcd, "within").output()).await??);
+    let free = within(&etcd).await?;
+    assert!(free.status.success() && free.stdout == b"reindexing\n", "{free:?}");
+
+    let _guard = etcd.session(LIMIT).await?.mutex("jobs/reindex").lock().await?;
+    frozen.pause(0)?;
+    let (held, silent) = tokio::try_join!(within(&etcd), within(&frozen))?;
+    for (output, reason) in [(held, "not free"), (silent, "etcd does not answer")] {
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn leader_and_follower_are_ready_and_the_follower_takes_over() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let election = etcd.session(LIMIT).await?.election("scheduler");
+    let mut replicas = Vec::new();
+    for index in 0..2 {
+        let mut ready = command_on(&etcd, "ready");
+        ready.arg("127.0.0.1:0");
+        replicas.push(Server::start(ready)?);
+        until("it is a candidate", async || election.candidates().await.is_ok_and(|all| all.len() > index)).await;
+        let answer = crate::common::get(str::from_utf8(election.candidates().await?[index].value())?, "/ready").await?;
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    }
+    for mut replica in replicas {
+        while !replica.line().await?.starts_with("leading with token") {}
+        replica.stop().await?;
+    }
     Ok(())
 }
 

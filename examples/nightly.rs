@@ -1,0 +1,37 @@
+//! A job that one of several replicas runs each night, at midnight UTC. If the last night's run is missing, it runs at
+//! once. If it fails, another replica tries again.
+//!
+//! ```text
+//! ETCD_ENDPOINTS=localhost:2379 cargo run --example nightly
+//! ```
+
+use std::time::{Duration, SystemTime};
+
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt::init(); // prints the errors of `report`
+    let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
+    let session = tenure::Session::connect(endpoints).await?;
+    let day = Duration::from_secs(24 * 60 * 60);
+    let ran = session.once("report").every(day, shutdown()?, report).await;
+    session.close().await?;
+    Ok(ran?)
+}
+
+async fn report(due: SystemTime) -> anyhow::Result<()> {
+    println!("sending the report that was due {:.0?} ago", due.elapsed()?);
+    Ok(())
+}
+
+/// Fires on Ctrl-C and on SIGTERM.
+fn shutdown() -> std::io::Result<CancellationToken> {
+    let shutdown = CancellationToken::new();
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let (mut signal, shutdown) = (signal(kind)?, shutdown.clone());
+        tokio::spawn(async move { signal.recv().await.map(|()| shutdown.cancel()) });
+    }
+    Ok(shutdown)
+}

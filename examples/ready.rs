@@ -1,0 +1,48 @@
+//! A service with one leader among its replicas. `/ready` returns 200 while the session's lease is safe, also in
+//! followers: if only the leader were ready, a rolling update would wait for ever.
+//!
+//! ```text
+//! ETCD_ENDPOINTS=localhost:2379 cargo run --example ready 127.0.0.1:8080
+//! ```
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    tracing_subscriber::fmt::init();
+    let listener = TcpListener::bind(std::env::args().nth(1).unwrap_or("127.0.0.1:8080".into())).await?;
+    let address = listener.local_addr()?.to_string();
+    let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
+    let session = tenure::Session::connect(endpoints).await?;
+
+    let health = session.health();
+    let ready = async move || if health.borrow().is_safe() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    tokio::spawn(axum::serve(listener, Router::new().route("/ready", get(ready))).into_future());
+
+    let led = session.election("scheduler").try_run(address, shutdown()?, lead).await;
+    session.close().await?;
+    led?
+}
+
+/// The work of one term. It is dropped when the term ends.
+async fn lead(term: Arc<tenure::Leadership>) -> anyhow::Result<()> {
+    println!("leading with token {}", term.token());
+    std::future::pending().await
+}
+
+/// Fires on Ctrl-C and on SIGTERM.
+fn shutdown() -> std::io::Result<CancellationToken> {
+    let shutdown = CancellationToken::new();
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let (mut signal, shutdown) = (signal(kind)?, shutdown.clone());
+        tokio::spawn(async move { signal.recv().await.map(|()| shutdown.cancel()) });
+    }
+    Ok(shutdown)
+}
