@@ -20,6 +20,7 @@ use crate::name::is_child;
 use crate::owner::lease_of;
 use crate::printable::printable;
 use crate::queue::queries;
+use crate::retry;
 use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;
 use crate::session::paged_read::Read;
@@ -91,13 +92,13 @@ impl Preference {
     /// Completes when the term has lasted its minimum, and a candidate with a higher priority is next in the queue.
     pub(super) async fn outranked(self, queue: &QueueHandle, term: &Leadership) {
         sleep(self.min_term).await;
-        let mut logged = None;
+        let (mut logged, mut delays) = (None, retry::delays_up_to(queue.session().ttl()));
         // Boxed, since every `run` would carry these kilobytes.
         while let Err(error) = Box::pin(self.make_way(queue, term)).await {
             if logged.replace(error.to_string()) != logged {
                 tracing::warn!(name = queue.as_str(), %error, "the leader cannot hand over to a higher priority");
             }
-            sleep(queue.session().ttl()).await;
+            sleep(delays.next()).await;
         }
     }
 
@@ -106,6 +107,7 @@ impl Preference {
         let (core, name) = (queue.session().core(), queue.name()?);
         let prefix = name.beside(ROOM);
         let mut announcements = ListWatch::over_prefix(core, prefix.clone());
+        let mut delays = retry::delays_up_to(queue.session().ttl());
         loop {
             let better = self.better(&prefix, &announcements.next().await?);
             if better.is_empty() {
@@ -125,7 +127,7 @@ impl Preference {
             }
             outcome?;
             // None of them has a key in the queue at the moment.
-            sleep(queue.session().ttl()).await;
+            sleep(delays.next()).await;
             announcements.read_again();
         }
     }

@@ -22,7 +22,9 @@ pub(crate) const RANKED: &str = "ranked";
 pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
     while !worker.finish.is_cancelled() {
         let (ask, shutdown) = (worker.next_ask(), worker.finish.child_token());
-        worker.log.say(What::Asked { ask, name: RANKED.to_owned(), kind: Kind::Election, how: How::Run });
+        let patience = rng.u64(1_000..3_000);
+        let how = How::Dropped { millis: patience };
+        worker.log.say(What::Asked { ask, name: RANKED.to_owned(), kind: Kind::Election, how });
         let priority = u32::try_from(now() / SECOND).expect("the machine has not run for a century");
         let election = worker.session.election(RANKED).priority(priority).min_term(millis(200)).grace(millis(100));
         let run = election.clone().run(worker.session.identity(), shutdown.clone(), async |term| {
@@ -38,7 +40,7 @@ pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
             }
         });
         let stop = async {
-            shutdown.run_until_cancelled(sleep(millis(rng.u64(1_000..3_000)))).await;
+            shutdown.run_until_cancelled(sleep(millis(patience))).await;
             // A leader stays until the others have had the time to outrank it.
             if let Some(term) = election.term() {
                 let _ = timeout(millis(8_000), term.ending().cancelled()).await;

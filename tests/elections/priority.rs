@@ -68,7 +68,7 @@ async fn the_term_goes_on_while_a_go_client_is_in_between() -> TestResult {
         // With a single subscriber, tracing lets the thread of another test switch an event off for all.
         let _second = tracing::Dispatch::new(tracing_subscriber::registry());
         let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
-        let standby = world.etcd.session(TTL / 2).await?.election("e").min_term(BRIEF);
+        let standby = world.etcd.session(TTL).await?.election("e").min_term(BRIEF);
         fleet.start("standby", &standby).await;
         let go = Etcdctl::run(world, &["elect", "e", "go"])?;
         equals("candidates", 2, async || world.keys("e/").await.len()).await;
