@@ -16,12 +16,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
 use crate::contenders::Contenders;
 use crate::machine::Machine;
-use crate::plan::Extent;
 use crate::records::Records;
 use crate::run::Run;
 
@@ -30,21 +29,21 @@ use crate::run::Run;
     name = "scripts/bench",
     about = "Measures Tenure, what etcd itself takes, and Tenure's peers, alternately against the same etcds",
     after_help = "Writes records.jsonl, report.md and plots into target/bench-results. A run takes ten minutes at most.\n\n\
-                  \x20 TENURE_ETCD   the etcd server to measure with, rather than the newest that can be had"
+                  \x20 TENURE_ETCD   the etcd server to measure with, rather than 3.7"
 )]
 struct Options {
-    /// The essential rows, in three minutes.
-    #[arg(long)]
-    quick: bool,
-    /// Prints every target that was missed, and what went wrong, and fails if there is either.
+    /// Measures only what the targets need, and fails if one is missed or something went wrong.
     #[arg(long)]
     check: bool,
     /// Only this row; may be repeated.
     #[arg(long, value_name = "ROW", value_parser = plan::ROWS)]
     only: Vec<String>,
     /// Ends the measuring after this many seconds.
-    #[arg(long, value_name = "SECONDS")]
-    budget: Option<u64>,
+    #[arg(long, value_name = "SECONDS", default_value_t = 560)]
+    budget: u64,
+    /// Measures another build of `contender`, too.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
     /// Who else runs: lines of `NAME PROGRAM`, or `NAME - REASON` for who cannot.
     #[arg(long, hide = true)]
     peers: Option<PathBuf>,
@@ -65,10 +64,13 @@ async fn main() -> ExitCode {
 
 async fn bench(options: Options) -> Result<ExitCode> {
     let begun = Instant::now();
-    let extent = if options.quick { Extent::Quick } else { Extent::Full };
-    let budget = options.budget.map_or(extent.budget(), Duration::from_secs);
-    let contenders = Contenders::find(options.peers.as_deref())?;
-    let work = plan::work(extent, &options.only);
+    let mut contenders = Contenders::find(options.peers.as_deref(), options.baseline)?;
+    let mut work = plan::work(&options.only);
+    if options.check {
+        contenders.leave_out_redis();
+        targets::narrow(&mut work);
+        ensure!(!work.cases.is_empty(), "no target is about {}", options.only.join(" or "));
+    }
     let machine = Machine::here().await?;
     fs::create_dir_all(&options.results).with_context(|| format!("cannot make {}", options.results.display()))?;
     let mut records = Records::create(&options.results.join("records.jsonl"), &machine)?;
@@ -76,11 +78,10 @@ async fn bench(options: Options) -> Result<ExitCode> {
         eprintln!("{name} is left out: {reason}");
     }
 
-    let run = Run::new(&contenders, &work, begun + budget);
+    let run = Run::new(&contenders, &work, begun + Duration::from_secs(options.budget));
     run.everything(&mut records).await?;
 
-    let verdicts = targets::judge(&records, &work, &contenders);
-    let report = table::report(&machine, &records, &work, &contenders, &verdicts);
+    let report = table::report(&machine, &records, &work, &contenders);
     fs::write(options.results.join("report.md"), &report)?;
     let plots = plot::all(&options.results, &machine, &records, &work)?;
     println!("{report}");
@@ -90,14 +91,12 @@ async fn bench(options: Options) -> Result<ExitCode> {
     if !options.check {
         return Ok(ExitCode::SUCCESS);
     }
-    let missed: Vec<_> = verdicts.iter().filter(|verdict| verdict.missed()).collect();
-    for verdict in &missed {
-        println!("MISSED {verdict}");
-    }
+    let verdicts = targets::judge(&records, &work, &contenders, contenders::TENURE);
+    let missed = verdicts.iter().filter(|verdict| verdict.missed()).count();
     let faults = records.faults(Some(contenders::TENURE));
     for fault in &faults {
         println!("FAULT {fault}");
     }
-    println!("{} of {} targets missed, {} faults", missed.len(), verdicts.len(), faults.len());
-    Ok(if missed.is_empty() && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    println!("{missed} of {} targets missed, {} faults", verdicts.len(), faults.len());
+    Ok(if missed == 0 && faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

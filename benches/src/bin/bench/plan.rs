@@ -1,12 +1,10 @@
 //! Which program measures what, with which arguments, and which figures are shown.
 
-use std::time::Duration;
-
-use crate::contenders::{DIRECT, FLOOR, GO, RING, TENURE};
+use crate::contenders::{BASELINE, DIRECT, FLOOR, GO, RING, TENURE};
 use crate::figure::{Figure, Unit};
 use crate::place::Place;
 
-pub const ROWS: [&str; 11] = [
+pub const ROWS: [&str; 12] = [
     "uncontended",
     "kinds",
     "handoff",
@@ -17,43 +15,23 @@ pub const ROWS: [&str; 11] = [
     "impatient",
     "leader",
     "failover",
+    "outage",
     "queue",
 ];
 
 /// Waiters of the hand-offs between processes.
 pub const BETWEEN: [usize; 4] = [2, 8, 32, 128];
 /// Tasks of the hand-offs inside one process.
-pub const INSIDE: [usize; 3] = [2, 128, 1000];
+const INSIDE: [usize; 3] = [2, 128, 1000];
 pub const QUEUED: [usize; 3] = [100, 1_000, 10_000];
 /// Sessions, and the tasks of each, that contend for one lock.
-pub const SESSIONS_BY_TASKS: [(usize, usize); 4] = [(64, 1), (32, 2), (8, 8), (8, 16)];
+const SESSIONS_BY_TASKS: [(usize, usize); 4] = [(64, 1), (32, 2), (8, 8), (8, 16)];
 /// Sessions over which a queue is spread.
-pub const SPREAD: [usize; 2] = [1, 32];
+const SPREAD: [usize; 2] = [1, 32];
 /// As many as can be queued up with Go's package in reasonable time.
 const GO_QUEUED: usize = 5_000;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
-    Quick,
-    Full,
-}
-
-impl Extent {
-    /// What is left of three and of ten minutes when everything is built.
-    pub fn budget(self) -> Duration {
-        Duration::from_secs(match self {
-            Self::Quick => 160,
-            Self::Full => 560,
-        })
-    }
-
-    pub fn failover_ttl(self) -> u64 {
-        match self {
-            Self::Quick => 2,
-            Self::Full => 5,
-        }
-    }
-}
+/// The TTL of a leader that is killed, in seconds.
+pub const FAILOVER_TTL: u64 = 5;
 
 /// One thing that everybody measures.
 pub struct Case {
@@ -62,14 +40,14 @@ pub struct Case {
     pub title: String,
     pub places: Vec<Place>,
     /// Subcommand and flags; `None` is left out.
-    floor: Option<&'static str>,
-    ring: Option<String>,
+    pub floor: Option<&'static str>,
+    pub ring: Option<String>,
     tenure: String,
     /// Whether it is measured with direct hand-over, too.
-    direct: Option<String>,
-    go: Option<String>,
+    pub direct: Option<String>,
+    pub go: Option<String>,
     /// Of all other peers.
-    others: Option<String>,
+    pub others: Option<String>,
     /// At most.
     pub rounds: usize,
     /// Of Go's, which is slow; the other peers have one.
@@ -84,7 +62,7 @@ impl Case {
         match contender {
             FLOOR => self.floor,
             RING => self.ring.as_deref(),
-            TENURE => Some(&self.tenure),
+            TENURE | BASELINE => Some(&self.tenure),
             DIRECT => self.direct.as_deref(),
             GO => self.go.as_deref(),
             _ => self.others.as_deref(),
@@ -95,7 +73,7 @@ impl Case {
     pub fn rounds_of(&self, contender: &str, place: Place) -> usize {
         match contender {
             _ if self.arguments(contender).is_none() || !self.places.contains(&place) => 0,
-            FLOOR | RING | TENURE | DIRECT => self.rounds,
+            FLOOR | RING | TENURE | BASELINE | DIRECT => self.rounds,
             GO => self.peer_rounds.min(self.rounds),
             _ if place == Place::ThreeMembers => 0,
             _ => 1,
@@ -104,7 +82,6 @@ impl Case {
 }
 
 pub struct Work {
-    pub extent: Extent,
     pub cases: Vec<Case>,
 }
 
@@ -114,29 +91,17 @@ impl Work {
     }
 }
 
-pub fn work(extent: Extent, only: &[String]) -> Work {
-    let quick = extent == Extent::Quick;
+pub fn work(only: &[String]) -> Work {
     let mut cases = vec![uncontended(), kinds()];
-    cases.extend(BETWEEN.into_iter().filter(|&waiters| !quick || waiters != 8).map(between));
-    cases.extend(BETWEEN.into_iter().filter(|&waiters| !quick || waiters == 32).map(worked));
-    cases.extend(INSIDE.into_iter().filter(|&tasks| !quick || tasks == 128).map(inside));
-    cases.extend(SESSIONS_BY_TASKS.into_iter().filter(|&(_, tasks)| !quick || tasks != 2 && tasks != 16).map(spread));
-    cases.push(impatient());
-    cases.push(leader());
-    cases.push(failover(extent.failover_ttl()));
-    if !quick {
-        cases.push(waited());
-    }
+    cases.extend(BETWEEN.map(between));
+    cases.extend(BETWEEN.map(worked));
+    cases.extend(INSIDE.map(inside));
+    cases.extend(SESSIONS_BY_TASKS.map(spread));
+    cases.extend([impatient(), leader(), failover(), outage(), waited()]);
     // The long ones last, so that what is missing when the time is over is one of them.
-    cases.extend(QUEUED.into_iter().filter(|&waiters| !quick || waiters != 1_000).flat_map(queues));
-    for case in &mut cases {
-        if quick {
-            case.peer_rounds = case.peer_rounds.min(1);
-            case.places.retain(|&place| place != Place::ThreeMembers);
-        }
-    }
+    cases.extend(QUEUED.into_iter().flat_map(queues));
     cases.retain(|case| only.is_empty() || only.iter().any(|row| row == case.row));
-    Work { extent, cases }
+    Work { cases }
 }
 
 const fn micros(label: &'static str, path: &'static str, floor: &'static str) -> Figure {
@@ -175,6 +140,7 @@ fn uncontended() -> Case {
             micros("lock (floor: put)", "beside_lock|lock", "floor_put"),
             micros("unlock (floor: delete)", "beside_unlock|unlock", "floor_delete"),
             micros("cycle (floor: put and delete)", "beside_cycle|cycle", "floor_cycle"),
+            micros("cycle (floor: the same transaction and delete)", "beside_cycle", "same_cycle"),
             micros("delete to its event, in the same process", "", "delete_to_event"),
             micros("linearizable range of one key", "", "get_linearizable_rtt"),
             micros("serializable range of one key", "", "get_serializable_rtt"),
@@ -251,6 +217,9 @@ fn between(waiters: usize) -> Case {
 /// Everybody works for 5 ms under the lock, so that nobody is late for the next hand-off.
 fn worked(waiters: usize) -> Case {
     let all = format!("handoff --waiters {waiters} --clients {waiters} --processes 2 --cycles 200 --hold 5ms");
+    let cycles = (2 * waiters).clamp(20, 128);
+    let peers =
+        format!("handoff --waiters {waiters} --clients {waiters} --cycles {cycles} --warmup {waiters} --hold 5ms");
     Case {
         id: format!("worked/{waiters}"),
         row: "worked",
@@ -260,10 +229,10 @@ fn worked(waiters: usize) -> Case {
         ring: Some(format!("{all} --ring")),
         tenure: all.clone(),
         direct: Some(format!("{all} --direct")),
-        go: None,
-        others: None,
+        go: Some(peers.clone()),
+        others: Some(peers),
         rounds: 5,
-        peer_rounds: 0,
+        peer_rounds: 1,
         fresh: false,
         figures: vec![
             micros("hand-off (floor: delete to event)", "handoff", "delete_to_event"),
@@ -287,7 +256,7 @@ fn waited() -> Case {
         tenure: format!("{all} --processes 2"),
         direct: None,
         go: Some(all.into()),
-        others: None,
+        others: Some(all.into()),
         rounds: 3,
         peer_rounds: 1,
         fresh: false,
@@ -399,16 +368,16 @@ fn leader() -> Case {
     }
 }
 
-fn failover(ttl: u64) -> Case {
-    let peers = format!("election --n 2 --warmup 1 --failovers 8 --failover-ttl {ttl}");
+fn failover() -> Case {
+    let peers = format!("election --n 2 --warmup 1 --failovers 8 --failover-ttl {FAILOVER_TTL}");
     Case {
         id: "failover".into(),
         row: "failover",
-        title: format!("fail-over, 8 leaders, TTL {ttl} s"),
+        title: format!("fail-over, 8 leaders, TTL {FAILOVER_TTL} s"),
         places: vec![Place::Memory],
         floor: None,
         ring: None,
-        tenure: format!("election --n 0 --failovers 8 --failover-ttl {ttl}"),
+        tenure: format!("election --n 0 --failovers 8 --failover-ttl {FAILOVER_TTL}"),
         direct: None,
         go: Some(peers.clone()),
         others: Some(peers),
@@ -422,8 +391,28 @@ fn failover(ttl: u64) -> Case {
                 "failover_kill_observer|failover_orphan_observer",
                 Unit::Seconds,
             ),
-            micros("session closed", "failover_close", ""),
+            micros("SIGTERM to all at once (peers: each closes its session)", "failover_term|failover_close", ""),
         ],
+    }
+}
+
+/// The outage is long enough for the client to give up its connection, and short enough for the lease.
+fn outage() -> Case {
+    Case {
+        id: "outage".into(),
+        row: "outage",
+        title: "5,000 waiters on one session, after etcd was frozen for 8 s".into(),
+        places: vec![Place::Memory],
+        floor: None,
+        ring: None,
+        tenure: "queue --waiters 5000 --ttl 12 --outage 8000ms".into(),
+        direct: None,
+        go: None,
+        others: None,
+        rounds: 1,
+        peer_rounds: 0,
+        fresh: true,
+        figures: vec![figure("until all have had the lock, ms", "emptied_ms", Unit::Millis)],
     }
 }
 
@@ -442,7 +431,7 @@ fn queues(waiters: usize) -> impl Iterator<Item = Case> {
             direct: None,
             go: alone.then(|| peers(waiters.min(GO_QUEUED))),
             others: (alone && waiters == 1_000).then(|| peers(waiters)),
-            rounds: 2,
+            rounds: 3,
             peer_rounds: 1,
             fresh: true,
             figures: vec![

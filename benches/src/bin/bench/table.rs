@@ -2,13 +2,13 @@
 
 use std::fmt::Write;
 
-use crate::contenders::{Contenders, FLOOR, TENURE};
+use crate::contenders::{BASELINE, Contenders, FLOOR, TENURE};
 use crate::figure::{Figure, Unit, leaf, shown};
 use crate::machine::Machine;
 use crate::place::Place;
 use crate::plan::{Case, Work};
 use crate::records::{Of, Outcome, Records};
-use crate::targets::Verdict;
+use crate::targets;
 
 const LEGEND: &str = "Latencies are p50 (p99) in µs, fail-overs p50 (slowest) in s; each is the median of the rounds, whose number is beside \
 what was measured. The floor is what etcd takes for the bare requests, with the same client; the ring is a queue of nothing but those, in which everyone knows from the beginning whom it waits for. Hand-offs between processes are \
@@ -16,13 +16,7 @@ measured from the holder's call of unlock to the next one's hold, on the clock t
 the ring's are in two processes, the peers' in one, with a connection for each session. † means fewer waiters, as many as its line in \
 records.jsonl says, since more fail or take minutes.";
 
-pub fn report(
-    machine: &Machine,
-    records: &Records,
-    work: &Work,
-    contenders: &Contenders,
-    verdicts: &[Verdict],
-) -> String {
+pub fn report(machine: &Machine, records: &Records, work: &Work, contenders: &Contenders) -> String {
     let mut report = format!("# Tenure beside the floor and its peers\n\n{machine}.\n\n{LEGEND}\n");
     for (name, reason) in &contenders.missing {
         let _ = writeln!(report, "\n{name} is left out: {reason}.");
@@ -51,10 +45,10 @@ pub fn report(
     if !faults.is_empty() {
         let _ = writeln!(report, "\n## Faults, and what a peer does not promise\n\n- {}", faults.join("\n- "));
     }
-    if !verdicts.is_empty() {
-        report.push_str("\n## Targets\n\n| | where | target | measured | |\n|---|---|---|---|---|\n");
-        for verdict in verdicts {
-            let _ = writeln!(report, "{}", verdict.row());
+    for contender in [BASELINE, TENURE].into_iter().filter(|name| contenders.has(name)) {
+        let _ = writeln!(report, "\n## Targets: {contender}\n\n| | target | measured | |\n|---|---|---|---|");
+        for verdict in targets::judge(records, work, contenders, contender) {
+            let _ = writeln!(report, "{verdict}");
         }
     }
     report

@@ -1,16 +1,17 @@
-//! Leaders whose process is killed, and leaders that close their session.
+//! Leaders whose process is killed, and leaders that close their session at SIGTERM.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use rustix::process::Signal;
 use tenure::Observation;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 
 use crate::bench::{self, Bench, Settings};
-use crate::clock::{Nanos, now};
+use crate::clock::now;
 use crate::distribution::Distribution;
 use crate::share::Process;
 
@@ -28,8 +29,7 @@ pub struct LeadOptions {
     elections: usize,
 }
 
-/// Leads, each election on a session of its own, says `ready`, goes on until a line comes, closes one session after the
-/// other, and says when.
+/// Leads, each election on a session of its own, and says `ready`. Closes the sessions at SIGTERM.
 pub async fn lead(LeadOptions { settings, name, elections }: LeadOptions) -> Result<()> {
     let period = Duration::from_secs(settings.ttl) / 2;
     let bench = Bench::open(settings, "lead").await?;
@@ -42,19 +42,19 @@ pub async fn lead(LeadOptions { settings, name, elections }: LeadOptions) -> Res
         // So that they are killed at different times since their last renewal.
         tokio::time::sleep(period / u32::try_from(elections)?).await;
     }
+    let mut terminated = signal(SignalKind::terminate())?;
     println!("ready");
-    BufReader::new(tokio::io::stdin()).lines().next_line().await?;
-    let mut left = Vec::new();
-    for session in sessions {
-        left.push(now());
-        session.close().await?;
-    }
-    println!("{}", serde_json::to_string(&left)?);
-    Ok(())
+    // Without a parent, no signal would come.
+    std::thread::spawn(|| {
+        std::io::stdin().lines().next();
+        std::process::exit(1)
+    });
+    terminated.recv().await;
+    bench::close(sessions).await
 }
 
 pub async fn run(bench: &mut Bench, elections: usize, ttl: u64) -> Result<()> {
-    for how in ["kill", "close"] {
+    for (how, which) in [("kill", Signal::KILL), ("term", Signal::TERM)] {
         let name = bench.name(how);
         let settings = Settings { ttl, clients: elections, ..bench.settings.clone() };
         let mut arguments = vec!["lead".to_owned(), "--name".into(), name.clone()];
@@ -87,23 +87,14 @@ pub async fn run(bench: &mut Bench, elections: usize, ttl: u64) -> Result<()> {
                 };
                 let ((led, term), seen) = tokio::try_join!(led, observed)?;
                 term.resign().await?;
-                anyhow::Ok::<(usize, Nanos, Nanos)>((index, led, seen))
+                anyhow::Ok((led, seen))
             }));
         }
-        let left: Vec<Nanos> = if how == "kill" {
-            let begun = now();
-            leaders.kill().await?;
-            vec![begun; elections]
-        } else {
-            leaders.tell("close").await?;
-            let left = serde_json::from_str(&leaders.line().await?)?;
-            leaders.end().await?;
-            left
-        };
+        let begun = now();
+        leaders.end_by(which).await?;
         let (mut gone, mut seen) = (Distribution::new(), Distribution::new());
         while let Some(waited) = next.join_next().await {
-            let (index, led, observed) = waited???;
-            let begun = left[index];
+            let (led, observed) = waited???;
             ensure!(led >= begun, "led before the leader had gone");
             gone.add(led - begun);
             seen.add(observed.saturating_sub(begun));

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Args;
+use rustix::process::Signal;
 use serde_json::json;
 use tenure::Session;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
 use crate::bench::{self, Bench, Settings};
-use crate::clock::{Nanos, millis, now};
+use crate::clock::{self, Nanos, millis, now};
 use crate::distribution::Distribution;
+use crate::share::signal;
 
 /// How long nobody may have asked etcd for anything until it is said that nobody does.
 const QUIET: Duration = Duration::from_millis(300);
@@ -34,9 +36,12 @@ pub struct Options {
     /// How many may be asking for their place at a time; 0: all at once.
     #[arg(long, default_value_t = 0)]
     join: usize,
+    /// Freezes the processes of --etcd-pid for so long before the holder releases.
+    #[arg(long, value_parser = clock::duration, requires = "etcd_pid")]
+    outage: Option<Duration>,
 }
 
-pub async fn run(Options { settings, waiters, sessions, parallel, join }: Options) -> Result<()> {
+pub async fn run(Options { settings, waiters, sessions, parallel, join, outage }: Options) -> Result<()> {
     let mut bench = Bench::open(settings, "queue").await?;
     let connected = bench.probe().await?;
     let begun = now();
@@ -52,6 +57,14 @@ pub async fn run(Options { settings, waiters, sessions, parallel, join }: Option
     let stored = now() - begun;
     let watching = settle(&bench).await?.max(begun + stored) - begun;
     let queued = bench.probe().await?;
+
+    let leases: Vec<_> = sessions.iter().map(Session::lease_id).collect();
+    if let Some(outage) = outage {
+        let to_etcd = |which| bench.settings.etcd_pid.iter().try_for_each(|&pid| signal(pid, which));
+        to_etcd(Signal::STOP)?;
+        tokio::time::sleep(outage).await;
+        to_etcd(Signal::CONT)?;
+    }
 
     let begun = now();
     guard.unlock().await?;
@@ -76,6 +89,7 @@ pub async fn run(Options { settings, waiters, sessions, parallel, join }: Option
     // While more than half of the queue is still there.
     bench.set("drain_gap_first_half", gaps(begun, &holds[..waiters.div_ceil(2)]).summary());
     bench.set("out_of_order", holds.windows(2).filter(|pair| pair[1].token < pair[0].token).count());
+    bench.set("lost_leases", sessions.iter().filter(|session| !leases.contains(&session.lease_id())).count());
     let memory = [("connected", &connected), ("sessions_open", &open), ("enqueued", &queued), ("drained", &emptied)];
     bench.set("memory", memory.into_iter().map(|(when, probe)| (when, probe.memory())).collect::<serde_json::Value>());
     bench.set("client_bytes_per_waiter", json!((queued.client_bytes_since(&open) / waiters as f64).round()));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
@@ -128,8 +129,14 @@ impl Process {
         Ok(())
     }
 
-    /// SIGKILL; returns when it is gone.
-    pub async fn kill(mut self) -> Result<()> {
-        Ok(self.child.kill().await?)
+    /// Sends a signal, and returns when the process is gone.
+    pub async fn end_by(mut self, which: Signal) -> Result<()> {
+        signal(self.child.id().context("it runs")?, which)?;
+        self.child.wait().await?;
+        Ok(())
     }
+}
+
+pub fn signal(pid: u32, which: Signal) -> Result<()> {
+    Ok(kill_process(Pid::from_raw(pid.try_into()?).context("0 is no process")?, which)?)
 }

@@ -1,9 +1,9 @@
 //! A lock without contention, alternately with the bare requests that it needs.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 use tenure::Mutex;
-use tenure::etcd_client::Client;
+use tenure::etcd_client::{Client, Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
 
 use crate::bench::{self, Bench, Settings};
 use crate::clock::{Nanos, now};
@@ -39,9 +39,11 @@ pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
     let after = bench.probe().await?;
 
     // One of each in turn, so that both meet the machine at the same speed.
-    let (mut beside, mut floor) = (Cycles::default(), Cycles::default());
+    let [mut beside, mut floor, mut same] = <[Cycles; 3]>::default();
+    let requests = SameRequests::new(&bench, &mutex).await?;
     for _ in 0..n {
         floor.add(bare(&mut client, &key).await?);
+        same.add(requests.send(&mut client).await?);
         beside.add(cycle(&mutex).await?);
     }
 
@@ -56,6 +58,7 @@ pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
     bench.set("floor_put", Distribution::of(floor.first.iter().copied()).summary());
     bench.set("floor_delete", Distribution::of(floor.second.iter().copied()).summary());
     bench.set("floor_cycle", floor.both().summary());
+    bench.set("same_cycle", same.both().summary());
     bench.set("cost", after.cost(&before, n));
     bench.print();
     bench::close(vec![session]).await
@@ -93,4 +96,42 @@ async fn bare(client: &mut Client, key: &str) -> Result<(Nanos, Nanos)> {
     let stored = now();
     client.delete(key, None).await?;
     Ok((stored - begun, now() - stored))
+}
+
+/// The transaction and the delete that a lock sends, without the library.
+struct SameRequests {
+    enter: Txn,
+    key: String,
+}
+
+impl SameRequests {
+    async fn new(bench: &Bench, mutex: &Mutex) -> Result<Self> {
+        let mut client = bench.client(0);
+        let guard = mutex.lock().await?;
+        let (lease, value) = (guard.lease(), client.get(guard.key(), None).await?.kvs()[0].value().to_vec());
+        guard.unlock().await?;
+
+        let (queue, fence) = (bench.name("same/"), format!("~session/{lease:x}"));
+        let key = format!("{queue}{lease:x}-0");
+        let revision = client.get(&*fence, None).await?.kvs()[0].mod_revision();
+        let enter = Txn::new()
+            .when([
+                Compare::mod_revision(&*fence, CompareOp::Equal, revision),
+                Compare::create_revision(&*key, CompareOp::Equal, 0),
+            ])
+            .and_then([
+                TxnOp::get(queue, Some(GetOptions::new().with_prefix().with_limit(2))),
+                TxnOp::put(&*key, value, Some(PutOptions::new().with_lease(lease))),
+            ])
+            .or_else([&*key, &*fence].map(|key| TxnOp::get(key, Some(GetOptions::new().with_keys_only()))));
+        Ok(Self { enter, key })
+    }
+
+    async fn send(&self, client: &mut Client) -> Result<(Nanos, Nanos)> {
+        let begun = now();
+        ensure!(client.txn(self.enter.clone()).await?.succeeded(), "etcd has refused the bare transaction");
+        let stored = now();
+        client.delete(&*self.key, None).await?;
+        Ok((stored - begun, now() - stored))
+    }
 }
