@@ -341,3 +341,40 @@ async fn metrics_count_streams_that_break() -> TestResult {
     })
     .await
 }
+
+/// A leader whose lease is lost leads no more, even if it still has its guard.
+#[tokio::test(start_paused = true)]
+async fn gauges_say_who_leads_and_how_the_lease_is() -> TestResult {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    let page = recorder.handle();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let leading = async || value(&page, "tenure_leading{name=\"office\"}");
+    let sessions = async || {
+        ["safe", "jeopardy", "lost"].map(|health| value(&page, &format!("tenure_sessions{{health=\"{health}\"}}")))
+    };
+    let etcd = FakeEtcd::new();
+    let (session, other) = (etcd.session(Duration::from_secs(10)).await?, etcd.session(common::LONG).await?);
+    equals("sessions", [2.0, 0.0, 0.0].map(Some), sessions).await;
+
+    etcd.client().await?.put("office/0", "", None).await?;
+    let mut ticket = session.election("office").enqueue("here").await?;
+    assert_eq!(leading().await, Some(0.0));
+    etcd.delete("office/0");
+    let _term = ticket.granted().await?;
+    assert_eq!(leading().await, Some(1.0));
+
+    etcd.disconnect(&session);
+    equals("sessions", [1.0, 1.0, 0.0].map(Some), sessions).await;
+    assert_eq!(leading().await, Some(1.0));
+    equals("sessions", [1.0, 0.0, 1.0].map(Some), sessions).await;
+    equals("leading", Some(0.0), leading).await;
+
+    other.election("office").campaign("there").await?.resign().await?;
+    equals("leading", Some(0.0), leading).await;
+    etcd.reconnect(&session);
+    equals("sessions", [2.0, 0.0, 0.0].map(Some), sessions).await;
+    session.close().await?;
+    other.close().await?;
+    equals("sessions", [Some(0.0); 3], sessions).await;
+    Ok(())
+}
