@@ -293,6 +293,16 @@ fn every_link_leads_somewhere() -> TestResult {
     Ok(())
 }
 
+/// The pages in `src/guide` are for rustdoc. `docs/guide` has them for everybody else.
+#[test]
+fn the_readme_links_to_readable_files_of_the_package() {
+    let (readme, manifest) = (Page::read("README.md"), Page::read("Cargo.toml"));
+    let excluded = manifest.text.split("\nexclude = [").nth(1).and_then(|rest| rest.split(']').next());
+    for path in excluded.expect("there is a list").split('"').skip(1).step_by(2).chain(["src/guide"]) {
+        assert!(!readme.text.contains(&format!("]({path}")), "README.md links to {path}");
+    }
+}
+
 /// `[name]: target`
 fn references(page: &Page) -> impl Iterator<Item = &str> {
     page.text.lines().filter(|line| line.starts_with('[')).filter_map(|line| line.split_once("]: ")).map(|(_, to)| to)
