@@ -99,7 +99,8 @@ func (l *line) enqueue(ctx context.Context, waiters, join int, free bool) (store
 
 // order is the waiters' numbers in the order of their keys' create revisions.
 func (l *line) order(ctx context.Context) ([]int, error) {
-	r, err := l.e.cli().Get(ctx, l.pfx+"/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	// With values: etcd 3.7 does not tell the leases in a read of keys only.
+	r, err := l.e.cli().Get(ctx, l.pfx+"/", clientv3.WithPrefix())
 	if err != nil {
 		return nil, err
 	}
