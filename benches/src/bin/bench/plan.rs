@@ -50,7 +50,7 @@ pub struct Case {
     pub others: Option<String>,
     /// At most.
     pub rounds: usize,
-    /// Of Go's, which is slow; the other peers have one.
+    /// Of the peers, which are slow.
     pub peer_rounds: usize,
     /// On an etcd of its own for each, because its memory is looked at.
     pub fresh: bool,
@@ -74,9 +74,8 @@ impl Case {
         match contender {
             _ if self.arguments(contender).is_none() || !self.places.contains(&place) => 0,
             FLOOR | RING | TENURE | BASELINE | DIRECT => self.rounds,
-            GO => self.peer_rounds.min(self.rounds),
-            _ if place == Place::ThreeMembers => 0,
-            _ => 1,
+            _ if place == Place::ThreeMembers && contender != GO => 0,
+            _ => self.peer_rounds,
         }
     }
 }

@@ -37,7 +37,9 @@ pub fn report(machine: &Machine, records: &Records, work: &Work, contenders: &Co
             let _ = writeln!(report, "| **{}** ({rounds}) |{}", case.title, " |".repeat(names.len()));
             for figure in &case.figures {
                 let cells: Vec<_> = names.iter().map(|name| cell(records, case, place, figure, name)).collect();
-                let _ = writeln!(report, "| {} | {} |", figure.label, cells.join(" | "));
+                if cells.iter().any(|cell| !cell.is_empty()) {
+                    let _ = writeln!(report, "| {} | {} |", figure.label, cells.join(" | "));
+                }
             }
         }
     }

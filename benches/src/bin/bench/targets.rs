@@ -107,7 +107,7 @@ enum Measure {
     OverOwn(&'static str, &'static str),
     /// Divided by the ring's figure of the same round.
     OverRing(&'static str),
-    /// Divided by the figure of the best other etcd client.
+    /// Divided by the figure of the best other etcd client in the same round.
     OverPeers(&'static str),
 }
 
@@ -118,18 +118,18 @@ enum Limit {
 
 impl Target {
     fn figure(&self, records: &Records, contenders: &Contenders, of: Of<'_>) -> Option<f64> {
+        let over = |contender, path| records.ratio((of, path), (Of { contender, ..of }, path));
         match self.measure {
             Median(path) => records.median(of, path),
             Largest(path) => records.largest(of, path),
             OverOwn(path, other) => records.ratio((of, path), (of, other)),
-            OverRing(path) => records.ratio((of, path), (Of { contender: RING, ..of }, path)),
+            OverRing(path) => over(RING, path),
             OverPeers(path) => {
-                let peers = contenders.on_etcd().filter_map(|contender| records.median(Of { contender, ..of }, path));
-                let best = match self.limit {
-                    AtMost(_) => peers.reduce(f64::min),
-                    AtLeast(_) => peers.reduce(f64::max),
-                };
-                Some(records.median(of, path)? / best?)
+                let ratios = contenders.on_etcd().filter_map(|peer| over(peer, path));
+                match self.limit {
+                    AtMost(_) => ratios.reduce(f64::max),
+                    AtLeast(_) => ratios.reduce(f64::min),
+                }
             }
         }
     }
@@ -177,7 +177,10 @@ pub fn narrow(work: &mut Work) {
         if !targets.iter().any(|target| matches!(target.measure, OverRing(_))) {
             case.ring = None;
         }
-        if !targets.iter().any(|target| matches!(target.measure, OverPeers(_))) {
+        if targets.iter().any(|target| matches!(target.measure, OverPeers(_))) {
+            // The least number whose median ignores a disturbed round.
+            (case.rounds, case.peer_rounds) = (3, 3);
+        } else {
             (case.go, case.others) = (None, None);
         }
         !targets.is_empty()
