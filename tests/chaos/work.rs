@@ -292,7 +292,15 @@ async fn work_as_leader(worker: &Worker, term: Arc<Leadership>, mut rng: Rng) {
         if rng.u32(..20) == 0 {
             // Dropped half-way once in a while.
             let limit = if rng.bool() { SAMPLE } else { ASK };
-            let proclaimed = timeout(limit, term.proclaim(format!("{} {}", worker.config.process, rng.u32(..)))).await;
+            let value = format!("{} {}", worker.config.process, rng.u32(..));
+            let mut proclaiming = std::pin::pin!(timeout(limit, term.proclaim(value)));
+            // A renewal may move the deadline meanwhile.
+            let proclaimed = loop {
+                match timeout(SAMPLE, &mut proclaiming).await {
+                    Ok(proclaimed) => break proclaimed,
+                    Err(_) => work.sample(&term),
+                }
+            };
             if limit == ASK {
                 worker.tried("proclaim a value", matches!(proclaimed, Ok(Ok(()))));
             }
