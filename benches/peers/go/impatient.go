@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"math/rand"
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
@@ -46,7 +48,8 @@ func runImpatient(name string, args []string) (*env, error) {
 				granted := err == nil
 				if granted {
 					err = m.Unlock(context.Background())
-				} else if ctx.Err() != nil {
+				} else if ctx.Err() != nil || errors.Is(err, rpctypes.ErrTimeout) {
+					// etcd gets the deadline too, and may notice it first.
 					err = nil
 				}
 				cancel()
