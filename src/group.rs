@@ -9,12 +9,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures_util::stream::{self, StreamExt as _};
 use tokio_stream::Stream;
 
+use crate::engine::value::Value;
 use crate::error::{Error, Result};
 use crate::kind::Kind;
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::Name;
 use crate::owner::lease_of;
-use crate::queue::value::Value;
 use crate::session::Session;
 use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;

@@ -10,13 +10,14 @@ use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::clock::Deadline;
+use crate::clock::{Deadline, Moment};
+use crate::engine::messages::Deletion;
 use crate::error::{Loss, Result};
-use crate::queue::driver::Driver;
-use crate::queue::hold_end::Deletion;
-use crate::queue::place_handle::{Granted, PlaceHandle};
 use crate::session::Session;
+use crate::session::claim::Claim;
+use crate::session::driver::Caller;
 use crate::session::lease::Lease;
+use crate::session::slot::{Slot, Status};
 use crate::telemetry::Holding;
 use crate::token::FencingToken;
 use etcd_client::{Compare, CompareOp, Txn, TxnResponse};
@@ -67,8 +68,7 @@ pub struct Guard {
 
 /// The state that a guard shares with its `Lost` futures and with other guards of the same hold.
 struct Hold {
-    place: Arc<PlaceHandle>,
-    lease: Arc<Lease>,
+    slot: Arc<Slot>,
     token: FencingToken,
     key: Box<str>,
     /// How many guards share this hold. The last one releases it. Zero if the hold was released without them.
@@ -82,15 +82,11 @@ struct Hold {
 
 impl Guard {
     /// Creates the guard of a place that holds.
-    pub(crate) fn of(driver: Driver, granted: Granted) -> Self {
-        let (place, Granted { lease, token }) = (driver.place().clone(), granted);
-        let key: Box<str> = String::from_utf8_lossy(&place.key()).into();
-        let token = FencingToken(token);
-        // Subscribers and recorders are foreign code. If it panics, the driver still deletes the key.
-        let holding = place.granted(&key, token);
-        let session = driver.finish();
+    pub(crate) fn of(claim: Claim) -> Self {
+        let (session, slot, token, holding) = claim.into_hold();
+        let key = String::from_utf8_lossy(&slot.key).into();
         let (guards, writes) = (AtomicUsize::new(1), Mutex::new(Some(0)));
-        let hold = Hold { place, lease, token, key, guards, writes, holding };
+        let hold = Hold { slot, token, key, guards, writes, holding };
         Self { hold: Arc::new(hold), session, left: AtomicBool::new(false) }
     }
 
@@ -110,26 +106,26 @@ impl Guard {
     /// Returns the name of the lock, without the session's namespace.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.hold.place.name().as_str()
+        self.hold.slot.wish.name.as_str()
     }
 
     /// Returns the id of the lease to which the key is attached.
     #[must_use]
     pub fn lease(&self) -> i64 {
-        self.hold.lease.id
+        self.hold.slot.lease.id
     }
 
     /// Returns whether you hold the lock: true until the hold is lost or its deadline passes. Makes no request.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        self.hold.place.holds()
+        self.hold.slot.stands()
     }
 
     /// Returns the time until which the lease cannot expire. Each renewal moves it. Once the hold is lost, it is in the
     /// past.
     #[must_use]
     pub fn deadline(&self) -> Deadline {
-        if self.is_valid() { self.hold.lease.deadline() } else { Deadline(self.hold.lease.sent()) }
+        if self.is_valid() { self.hold.slot.lease.deadline() } else { Deadline(self.hold.slot.lease.sent()) }
     }
 
     /// Completes when the hold has ended, and returns the reason: [`Loss::Released`] after an unlock.
@@ -238,36 +234,41 @@ impl Guard {
         if !self.is_valid() {
             return Err(self.lost().await.into());
         }
-        let Hold { place, lease, .. } = &*self.hold;
-        let Some(mut driver) = self.leave() else { return Ok(()) };
-        match driver.leave().await {
-            Deletion::Confirmed => Ok(()),
-            Deletion::NoKey | Deletion::Open | Deletion::Unheard => Err(Box::pin(place.reason(lease)).await.into()),
+        if !self.leave(Caller::Waits) {
+            return Ok(());
         }
+        let (core, slot) = (self.session.core(), self.slot());
+        core.wait(slot, Status::has_left).await;
+        if slot.status().deletion == Some(Deletion::Confirmed) {
+            return Ok(());
+        }
+        let gone = Moment::now();
+        core.doubt_lease();
+        Err(Box::pin(slot.until(|| slot.lease.explain(gone))).await.into())
     }
 
     /// Returns why the hold has ended, after a reply has shown that it has.
     pub(crate) async fn why_gone(&self) -> Loss {
-        self.hold.place.miss_key();
-        self.hold.place.lost(&self.hold.lease).await
+        self.session.core().miss_key(self.slot());
+        self.hold.slot.lost().await
     }
 
     /// Completes when the hold has ended, even if the reason is not known yet.
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let hold = self.hold.clone();
-        async move { hold.place.ended(&hold.lease).await }
+        async move { hold.slot.ended().await }
     }
 
     pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
-    pub(crate) fn place(&self) -> &Arc<PlaceHandle> {
-        &self.hold.place
+    pub(crate) fn slot(&self) -> &Arc<Slot> {
+        &self.hold.slot
     }
 
     pub(crate) fn held_lease(&self) -> &Arc<Lease> {
-        &self.hold.lease
+        &self.hold.slot.lease
     }
 
     /// Returns the condition that the hold exists, for transactions whose outcome the caller waits for.
@@ -277,14 +278,16 @@ impl Guard {
 
     /// Like dropping the guard, if others may still have a reference to it.
     pub(crate) fn abandon(&self) {
-        drop(self.leave());
+        self.leave(Caller::Leaves);
     }
 
-    /// Ends the hold if this is its last guard. The returned driver deletes the key; if it is dropped, the
-    /// session's clean-up does.
-    fn leave(&self) -> Option<Box<Driver>> {
+    /// Ends the hold if this is its last guard. Returns whether it was.
+    fn leave(&self, caller: Caller) -> bool {
         let last = !self.left.swap(true, Ordering::AcqRel) && self.hold.loses_guard();
-        last.then(|| self.hold.leave(&self.session))
+        if last {
+            self.hold.leave(&self.session, caller);
+        }
+        last
     }
 }
 

@@ -109,6 +109,7 @@
 
 mod clock;
 mod election;
+mod engine;
 mod error;
 mod group;
 mod guard;

@@ -30,7 +30,6 @@ pub(crate) struct Name {
     name: Box<str>,
     /// `<namespace><name>/`
     prefix: Box<str>,
-    head_key: Box<str>,
 }
 
 impl Name {
@@ -39,8 +38,7 @@ impl Name {
         if let Some(reason) = flaw(name) {
             return Err(invalid(reason));
         }
-        let head_key = format!("{namespace}{RESERVED}head/{name}").into();
-        Ok(Self { name: name.into(), prefix: format!("{namespace}{name}/").into(), head_key })
+        Ok(Self { name: name.into(), prefix: format!("{namespace}{name}/").into() })
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -53,11 +51,6 @@ impl Name {
 
     pub(crate) fn namespace(&self) -> &str {
         &self.prefix[..self.prefix.len() - self.name.len() - 1]
-    }
-
-    /// Returns the key that tells who held last in a long queue.
-    pub(crate) fn head_key(&self) -> &str {
-        &self.head_key
     }
 
     /// Where keys lie that say something about the queue, and are in no queue: `room` says what, such as
@@ -76,6 +69,11 @@ impl Name {
     /// Returns whether `key` is directly below the prefix.
     pub(crate) fn is_direct(&self, key: &[u8]) -> bool {
         is_child(&self.prefix, key)
+    }
+
+    /// The prefix of the keys that a lease has in a lane.
+    pub(crate) fn own(&self, lane: &str, lease: i64) -> Key {
+        format!("{}{lane}{lease:x}-", self.prefix).into_bytes().into()
     }
 
     /// The key of the place with this number.

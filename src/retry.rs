@@ -12,6 +12,11 @@ pub(crate) fn delays() -> Delays {
     delays_up_to(Duration::from_secs(1))
 }
 
+/// Returns the delay after a request that has failed, if so many had failed before it.
+pub(crate) fn delay(failures: u32) -> Duration {
+    delays().0.nth(failures.min(8) as usize).expect("the delays have no end")
+}
+
 /// Jittered delays that double from 10 ms to `max`, without end.
 pub(crate) fn delays_up_to(max: Duration) -> Delays {
     Delays(builder().with_max_delay(max).build())

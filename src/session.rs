@@ -3,16 +3,18 @@
 //! 1. A session has at most one living lease. When it is lost, the session gets a new one, and reports the old holds as
 //!    lost.
 //! 2. Three tasks serve it, and end with it: the renewal (on a thread of its own if it is isolated), the watch stream,
-//!    and the clean-up.
+//!    and the engine's sweep.
 //! 3. Everything that holds or waits keeps the session alive. When the last handle is dropped, the lease is revoked.
 
 pub(crate) mod builder;
-pub(crate) mod cleanup;
+pub(crate) mod claim;
 mod connection;
 pub(crate) mod core;
 pub(crate) mod direct;
+pub(crate) mod driver;
 mod endpoints;
 mod first_lease;
+mod flight;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod history;
@@ -21,19 +23,19 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod list_watch;
 mod opening;
-mod orphans;
 pub(crate) mod own_key;
 pub(crate) mod paged_read;
 mod per_name;
+mod places;
 pub(crate) mod renewal;
 mod renewal_streams;
 mod renewal_thread;
 mod renewal_times;
 pub(crate) mod requests;
 mod rewind_check;
+pub(crate) mod slot;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
-pub(crate) mod turns;
 pub(crate) mod watch;
 
 pub use self::builder::SessionBuilder;

@@ -1,7 +1,7 @@
 //! Spans and metrics.
 #![cfg_attr(not(feature = "metrics"), allow(unused_variables, dead_code, reason = "what is measured goes nowhere"))]
 
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,11 +13,11 @@ use crate::kind::Kind;
 use crate::token::FencingToken;
 
 /// The span and the start of a wait, from the request to the grant.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     kind: Kind,
-    asked: Mutex<(Span, Instant)>,
-    warned: Once,
+    span: Span,
+    since: Instant,
 }
 
 /// The span and the start of a hold, from the grant to its end.
@@ -34,48 +34,28 @@ impl Waiting {
         if kind == Kind::Election {
             metrics::gauge!("tenure_leading", "name" => name.to_owned()).increment(0);
         }
-        Self { kind, asked: Mutex::new(begin(kind, name, identity)), warned: Once::new() }
-    }
-
-    /// Somebody else waits in the place from now on.
-    pub(crate) fn restart(&self, name: &str, identity: &str, key: &[u8]) {
-        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = begin(self.kind, name, identity);
-        self.under(key);
-    }
-
-    fn asked(&self) -> (Span, Instant) {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn span(&self) -> Span {
-        self.asked().0
+        let span = tracing::info_span!("wait", kind = kind.label(), name, identity, key = Empty, token = Empty);
+        Self { kind, span, since: Instant::now() }
     }
 
     /// Records the key of the place.
     pub(crate) fn under(&self, key: &[u8]) {
-        self.span().record("key", &*String::from_utf8_lossy(key));
+        self.span.record("key", &*String::from_utf8_lossy(key));
     }
 
     /// Reports that the place was lost and queues again.
     pub(crate) fn again(&self, name: &str, lost: i64, lease: i64) {
         let told = "a place in the queue was lost, and is taken again at the back";
-        tracing::warn!(parent: &self.span(), name, lost, lease, "{told}");
+        tracing::warn!(parent: &self.span, name, lost, lease, "{told}");
         #[cfg(feature = "metrics")]
         metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1);
     }
 
-    /// Somebody whom it waits for will not go by itself. Said once.
+    /// Somebody whom it waits for will not go by itself.
     pub(crate) fn for_ever(&self, name: &str, key: &[u8]) {
-        self.warned.call_once(|| {
-            let key = String::from_utf8_lossy(key);
-            let key = key.escape_debug();
-            tracing::warn!(parent: &self.span(), name, "waits for {key}, which has no lease and will not expire");
-        });
-    }
-
-    /// Whether a warning was given about whom it waits for.
-    pub(crate) fn has_warned(&self) -> bool {
-        self.warned.is_completed()
+        let key = String::from_utf8_lossy(key);
+        let key = key.escape_debug();
+        tracing::warn!(parent: &self.span, name, "waits for {key}, which has no lease and will not expire");
     }
 
     /// Records how many keys were ahead when the place entered the queue.
@@ -91,23 +71,15 @@ impl Waiting {
     }
 
     pub(crate) fn granted(&self, name: &str, identity: &str, key: &str, token: FencingToken) -> Holding {
-        // The span of the wait ends here, not with the place.
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        let (kind, span, since) = (self.kind, std::mem::replace(&mut asked.0, Span::none()), asked.1);
-        drop(asked);
+        let Self { kind, ref span, since } = *self;
         span.record("token", token.0);
         #[cfg(feature = "metrics")]
         metrics::histogram!("tenure_wait_seconds", "kind" => kind.label()).record(since.elapsed());
         let kind_label = kind.label();
         let held = tracing::info_span!("hold", kind = kind_label, name, identity, key, token = token.0);
-        held.follows_from(&span);
+        held.follows_from(span);
         Holding { span: Mutex::new(Some(held)), kind, since: Instant::now() }
     }
-}
-
-fn begin(kind: Kind, name: &str, identity: &str) -> (Span, Instant) {
-    let kind = kind.label();
-    (tracing::info_span!("wait", kind, name, identity, key = Empty, token = Empty), Instant::now())
 }
 
 impl Holding {

@@ -10,6 +10,7 @@ use std::path::Path;
 /// From the lowest layer to the highest. A folder stands for its files.
 const LAYERS: &[(&str, &[&str])] = &[
     ("plain data", &["clock", "error", "kind", "name", "owner", "printable", "retry", "token"]),
+    ("engine", &["engine"]),
     ("telemetry", &["telemetry"]),
     ("connection", &["reach"]),
     ("session", &["session"]),
@@ -28,15 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Decisions without I/O: no client, no runtime, no clock of their own.
-const PURE: [&str; 7] = [
-    "once::times",
-    "partitions::assignment",
-    "queue::messages",
-    "queue::place",
-    "queue::rule",
-    "session::renewal_times",
-    "kind",
-];
+const PURE: [&str; 5] = ["once::times", "partitions::assignment", "engine", "session::renewal_times", "kind"];
 const IMPURE: [&str; 4] = ["tokio", "etcd_client", "std::time::Instant", "fastrand"];
 
 /// The files of one crate: the library or the command.
@@ -210,7 +203,7 @@ fn layer(module: &str) -> usize {
 
 fn library() -> Sources {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    Sources::read(&source, &["bin", "guide", "lib", "queue::cases", "queue::sim"])
+    Sources::read(&source, &["bin", "guide", "lib", "engine::cases", "engine::sim"])
 }
 
 #[test]
@@ -241,7 +234,11 @@ fn decisions_are_made_without_io() {
     let is_pure = |module: &str| PURE.iter().any(|pure| module == *pure || module.starts_with(&format!("{pure}::")));
     let mut impure = Vec::new();
     for (module, paths) in library.paths.iter().filter(|(module, _)| is_pure(module)) {
-        for (path, line) in paths.iter().filter(|(path, _)| IMPURE.iter().any(|impure| path.starts_with(impure))) {
+        // The encoding uses the client's messages, and no client.
+        let is_message =
+            |path: &str| module == "engine::wire" && path.starts_with("etcd_client") && !path.ends_with("Client");
+        let is_impure = |path: &str| IMPURE.iter().any(|impure| path.starts_with(impure)) && !is_message(path);
+        for (path, line) in paths.iter().filter(|(path, _)| is_impure(path)) {
             impure.push(format!("src/{}:{line} uses {path}", file(module)));
         }
     }

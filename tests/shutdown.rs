@@ -1,4 +1,4 @@
-//! If a runtime has shut down, its locks cannot be released. A warning names each key, and nothing panics.
+//! If a runtime has shut down, its locks cannot be released. One warning for each session says so, and nothing panics.
 
 mod common;
 
@@ -51,15 +51,13 @@ fn runtimes() -> [Runtime; 2] {
     [&mut one, many.worker_threads(2)].map(|builder| builder.enable_all().build().expect("a runtime"))
 }
 
-/// Each key has one warning, and it is true: etcd keeps them for so long.
+/// One warning counts the keys and names one of them, and it is true: etcd keeps them for so long.
 fn is_told(outer: &Runtime, etcd: &Etcd, keys: &[String], since: Instant) -> TestResult {
-    let mut longest = Duration::ZERO;
-    for key in keys {
-        let [warning] = &warnings(key)[..] else { panic!("{key}: {:?}", warnings(key)) };
-        assert!(warning.contains(" WARN "), "{warning}");
-        let expires_in = warning.split_once("expires_in=").expect("it says until when").1;
-        longest = longest.max(seconds(expires_in.split(' ').next().expect("it has an end"))?);
-    }
+    let all: Vec<_> = keys.iter().flat_map(|key| warnings(key)).collect();
+    let [warning] = &all[..] else { panic!("{all:?}") };
+    assert!(warning.contains(" WARN ") && warning.contains(&format!("keys={} ", keys.len())), "{warning}");
+    let expires_in = warning.split_once("expires_in=").expect("it says until when").1;
+    let longest = seconds(expires_in.split(' ').next().expect("it has an end"))?;
     outer.block_on(async {
         let mut client = etcd.client().await?;
         equals("the lease expires", 0, async || client.leases().await.expect("an answer").leases().len()).await;
@@ -96,10 +94,7 @@ fn what_is_dropped_after_its_runtime_is_told_of() -> TestResult {
         let keys = [guard.key().to_owned(), waiting.key().to_owned(), owner[0].key().to_owned()];
         let since = Instant::now();
         drop(inner);
-        let [first, last] = owner;
-        drop((guard, ticket, first));
-        assert!(warnings(&keys[2]).is_empty(), "it is shared");
-        drop((last, session));
+        drop((guard, ticket, owner, session));
         is_told(&outer, &etcd, &keys, since)?;
     }
     Ok(())

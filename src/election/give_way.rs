@@ -11,10 +11,10 @@ use crate::error::Result;
 use crate::lock::queue_handle::{QueueHandle, Wait};
 use crate::name::{Revision, is_child};
 use crate::printable::printable;
-use crate::queue::driver::Driver;
-use crate::queue::place_handle::{Granted, PlaceHandle};
+use crate::session::claim::Claim;
 use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;
+use crate::session::slot::{Progress, Slot};
 use etcd_client::KeyValue;
 
 /// The parts of the session's own keys where the requests and the answers are stored.
@@ -78,9 +78,11 @@ pub(crate) fn to_bytes(message: &impl serde::Serialize) -> Vec<u8> {
 pub(crate) struct Candidacy {
     /// Since it waits.
     requests: Option<ListWatch>,
+    /// The token and the lease of the place for which it has read them.
+    read_for: Option<(Revision, i64)>,
     said: Option<Said>,
     /// The place that it gives way to, not taken yet.
-    next: Option<Box<Driver>>,
+    next: Option<Claim>,
 }
 
 /// An agreement that was not withdrawn.
@@ -95,38 +97,39 @@ impl Wait for Candidacy {
     fn hold<'a>(
         &'a mut self,
         queue: &'a QueueHandle,
-        driver: &'a mut Box<Driver>,
-    ) -> Pin<Box<dyn Future<Output = Result<Option<Granted>>> + Send + 'a>> {
-        Box::pin(self.hold_or_give_way(queue, driver))
+        claim: &'a mut Claim,
+    ) -> Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>> {
+        Box::pin(self.hold_or_give_way(queue, claim))
     }
 }
 
 impl Candidacy {
-    /// Gives way where it is asked: then `driver` is another one.
-    async fn hold_or_give_way(&mut self, queue: &QueueHandle, driver: &mut Box<Driver>) -> Result<Option<Granted>> {
-        driver.meet().await?;
+    /// Gives way where it is asked: then `claim` is another one.
+    async fn hold_or_give_way(&mut self, queue: &QueueHandle, claim: &mut Claim) -> Result<()> {
         loop {
-            let place = driver.place().clone();
+            claim.reach(Progress::Behind).await?;
+            if claim.has_reached(Progress::Granted) {
+                return Ok(());
+            }
+            let place = claim.slot().expect("it is in the queue").clone();
             let next = tokio::select! {
                 biased;
-                granted = driver.hold() => return granted,
+                () = claim.wait(Progress::Granted) => continue,
                 next = self.give_way(queue, &place) => next,
             };
-            if let Some(granted) = place.grant_now() {
-                return Ok(Some(granted));
+            if !claim.has_reached(Progress::Granted) {
+                tracing::info!(name = queue.as_str(), "a candidate gives way, and stands at the back");
+                (*claim, self.said) = (next, None);
             }
-            tracing::info!(name = queue.as_str(), "a candidate gives way, and stands at the back");
-            *driver = next;
-            self.said = None;
         }
     }
 
     /// A new place, at the back, once the leader wants that.
-    async fn give_way(&mut self, queue: &QueueHandle, place: &PlaceHandle) -> Box<Driver> {
+    async fn give_way(&mut self, queue: &QueueHandle, place: &Slot) -> Claim {
         loop {
             if let Some(next) = &mut self.next {
-                match next.enter().await {
-                    Ok(()) => return self.next.take().expect("looked at just now"),
+                match next.reach(Progress::Queued).await {
+                    Ok(_) => return self.next.take().expect("looked at just now"),
                     Err(error) => tracing::warn!(name = queue.as_str(), %error, "a candidate cannot give way"),
                 }
                 (self.next, self.said) = (None, None);
@@ -140,18 +143,17 @@ impl Candidacy {
     }
 
     /// Answers, until there is a place to give way to.
-    async fn listen(&mut self, queue: &QueueHandle, place: &PlaceHandle) -> Result<()> {
+    async fn listen(&mut self, queue: &QueueHandle, place: &Slot) -> Result<()> {
         let (core, name) = (queue.session().core(), queue.name()?);
         let prefix = name.beside(REQUESTS);
         let requests = self.requests.get_or_insert_with(|| ListWatch::over_prefix(core, prefix.clone()));
+        let (token, lease) = (place.status().created.expect("it is in the queue"), &place.lease);
+        // The leader may see a new key of the candidate before the candidate knows of it.
+        if self.read_for.replace((token, lease.id)).is_some_and(|last| last != (token, lease.id)) {
+            requests.read_again();
+        }
         while self.next.is_none() {
             let found = requests.next().await?;
-            let Some((token, lease)) = place.standing() else {
-                // The leader may see the candidate's key before the candidate knows of it.
-                requests.read_again();
-                place.entered().await;
-                continue;
-            };
             let messages = messages::<Request>(&prefix, &found).into_iter();
             // That of a leader that is gone may still be there.
             let asks = |(_, request): &(Revision, Request)| request.asked.contains(&token) && !request.repeats;
@@ -169,13 +171,13 @@ impl Candidacy {
                         token,
                         "a candidate agrees to give way"
                     );
-                    let note = OwnKey::message(core, &lease, name.beside(ANSWERS));
+                    let note = OwnKey::message(core, lease, name.beside(ANSWERS));
                     let said = Said { request, lease: lease.id, note };
                     let answer = to_bytes(&Answer { request, token });
                     // An answer that cannot be written is none.
                     let _ = self.said.insert(said).note.write_soon(answer).await;
                 }
-                Stage::Commit if agreed => self.next = Some(Driver::for_caller(queue.session(), place.again())),
+                Stage::Commit if agreed => self.next = Some(Claim::new(queue.session(), place.wish.clone())),
                 Stage::Prepare | Stage::Commit => {}
             }
         }
@@ -199,7 +201,7 @@ mod tests {
         etcd: FakeEtcd,
         client: Client,
         queue: QueueHandle,
-        driver: Box<Driver>,
+        claim: Claim,
         candidacy: Candidacy,
         _term: Leadership,
     }
@@ -210,8 +212,8 @@ mod tests {
             let (client, session) =
                 (etcd.client().await.unwrap(), etcd.session(Duration::from_secs(60)).await.unwrap());
             let term = session.election("e").campaign("").await.unwrap();
-            let (queue, driver) = (QueueHandle::new(&session, "e"), Driver::for_caller(&session, term.place().again()));
-            Self { etcd, client, queue, driver, candidacy: Candidacy::default(), _term: term }
+            let (queue, claim) = (QueueHandle::new(&session, "e"), Claim::new(&session, term.slot().wish.clone()));
+            Self { etcd, client, queue, claim, candidacy: Candidacy::default(), _term: term }
         }
 
         /// Asks every candidate to let somebody pass, at this revision.
@@ -229,21 +231,18 @@ mod tests {
             self.client.put("~session/transfer/e/0-0", request, None).await.unwrap();
         }
 
-        /// Listens, and enters the queue when it has read the request. The time is virtual, so each second is long enough.
-        /// Returns the answer for the key that it has now.
+        /// Enters the queue, and waits. The time is virtual, so a second is long enough. Returns the answer for the key
+        /// that it has now.
         async fn answer(&mut self) -> Option<Answer> {
-            let place = self.driver.place().clone();
+            self.claim.reach(Progress::Queued).await.unwrap();
+            let place = self.claim.slot().unwrap().clone();
             tokio::select! {
                 _ = self.candidacy.listen(&self.queue, &place) => panic!("nobody has to move yet"),
-                () = async {
-                    sleep(Duration::from_secs(1)).await;
-                    self.driver.enter().await.unwrap();
-                    sleep(Duration::from_secs(1)).await;
-                } => {}
+                () = sleep(Duration::from_secs(1)) => {}
             }
             let prefix = "~session/consent/e/";
             let found = self.client.get(prefix, Some(GetOptions::new().with_prefix())).await.unwrap();
-            let (token, _) = place.standing().unwrap();
+            let token = place.status().created.unwrap();
             let mut answers = messages::<Answer>(prefix, found.kvs()).into_iter().map(|(_, answer)| answer);
             answers.find(|answer| answer.token == token)
         }
@@ -272,7 +271,7 @@ mod tests {
         assert!(candidate.answer().await.is_some());
         candidate.etcd.wipe();
         sleep(Duration::from_secs(1)).await;
-        candidate.driver.enter().await.unwrap();
+        candidate.claim.reach(Progress::Queued).await.unwrap();
         candidate.ask(50).await;
         assert!(candidate.answer().await.is_some());
     }

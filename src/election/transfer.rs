@@ -18,8 +18,6 @@ use crate::guard::Ending;
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::{Key, Revision};
 use crate::printable::printable;
-use crate::queue::hold_end::Resignation;
-use crate::queue::place_handle::PlaceHandle;
 use crate::queue::queries::{self, Owner};
 use crate::queue::waiter::Waiter;
 use crate::retry;
@@ -27,6 +25,7 @@ use crate::session::Core;
 use crate::session::list_watch::{ListWatch, wait_deleted};
 use crate::session::own_key::OwnKey;
 use crate::session::paged_read::Read;
+use crate::session::slot::Resignation;
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
 
 impl Leadership {
@@ -212,30 +211,31 @@ impl Transfer<'_> {
 
     /// Resigns, if the successor's key still exists. A task completes the request.
     async fn go(&self, heir: Waiter) -> Result<()> {
-        let (core, place, lease) =
-            (self.term.session().core(), self.term.place().clone(), self.term.held_lease().clone());
+        let (core, slot) = (self.term.session().core(), self.term.slot().clone());
         let leave = Leave {
             core: core.clone(),
-            place,
             own: (Key::from(self.term.key().as_bytes()), self.term.token().0),
             heir: key(&heir),
         };
         let (done, outcome) = oneshot::channel();
         let ending = Ending::of(self.term);
-        leave.place.resigns(Resignation::Sent);
+        slot.resigns(Resignation::Sent);
         core.spawn(async move {
             let gone = tokio::select! {
                 gone = leave.send() => gone,
-                () = lease.over() => Gone::Before,
+                () = slot.lease.over() => Gone::Before,
             };
             match gone {
-                Gone::Over => leave.place.resigned(),
+                Gone::Over => {
+                    slot.resigns(Resignation::Done);
+                    leave.core.miss_key(&slot);
+                }
                 Gone::Before => {
-                    leave.place.miss_key();
-                    leave.place.resigns(Resignation::None);
+                    leave.core.miss_key(&slot);
+                    slot.resigns(Resignation::None);
                 }
                 Gone::NoHeir | Gone::Unheard(_) => {
-                    leave.place.resigns(Resignation::Done);
+                    slot.resigns(Resignation::Done);
                     ending.abandon();
                 }
             }
@@ -262,7 +262,6 @@ fn cannot_be_asked(candidate: &Waiter) -> Error {
 /// The transaction in which the leader resigns.
 struct Leave {
     core: Arc<Core>,
-    place: Arc<PlaceHandle>,
     own: (Key, Revision),
     heir: (Key, Revision),
 }

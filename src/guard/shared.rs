@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, Weak};
 
 use super::{Guard, Hold};
+use crate::engine::messages::HandOver;
 use crate::error::Loss;
-use crate::queue::driver::Driver;
 use crate::session::Session;
+use crate::session::driver::Caller;
 
 impl Hold {
     /// Counts one guard less. Returns whether it was the last.
@@ -30,15 +31,14 @@ impl Hold {
         *writes = writes.map(|writes| writes - 1);
     }
 
-    /// Ends the hold. The returned driver deletes the key; if it is dropped, the session's clean-up does.
-    pub(super) fn leave(&self, session: &Session) -> Box<Driver> {
-        let Self { place, lease, holding, writes, .. } = self;
+    /// Ends the hold, and has its key deleted.
+    pub(super) fn leave(&self, session: &Session, caller: Caller) {
+        let Self { slot, holding, writes, .. } = self;
         let writes = writes.lock().unwrap_or_else(PoisonError::into_inner).take();
-        place.release(writes == Some(0));
-        let loss = place.loss().or(lease.loss()).unwrap_or(Loss::Deleted);
-        let driver = Driver::for_caller(session, place.clone());
+        let hand_over = if writes == Some(0) { HandOver::AtOnce } else { HandOver::AfterDeletion };
+        session.core().release(slot, hand_over, caller);
+        let loss = slot.loss().unwrap_or(Loss::Deleted);
         holding.ended(Some(loss).filter(|loss| *loss != Loss::Released));
-        driver
     }
 }
 
@@ -54,7 +54,7 @@ impl Ending {
     pub(crate) fn abandon(self) {
         let Self(hold, session) = self;
         if hold.guards.swap(0, Ordering::AcqRel) > 0 {
-            drop(hold.leave(&session));
+            hold.leave(&session, Caller::Leaves);
         }
     }
 }
@@ -70,7 +70,7 @@ impl LastHold {
 
     /// Returns one more guard of this hold, if it is still held.
     pub(crate) fn share(&self, session: &Session) -> Option<Guard> {
-        let hold = self.0.upgrade().filter(|hold| hold.place.holds())?;
+        let hold = self.0.upgrade().filter(|hold| hold.slot.stands())?;
         let counted = |guards| if guards == 0 { None } else { Some(guards + 1) };
         hold.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, counted).ok()?;
         Some(Guard { hold, session: session.clone(), left: AtomicBool::new(false) })

@@ -2,26 +2,26 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
+use tokio_util::sync::DropGuard;
 
 use super::grant::{Grant, Seal};
+use crate::engine::messages::{Patience, Wish};
+use crate::engine::rule::Rule;
+use crate::engine::value::Value;
 use crate::error::Result;
 use crate::guard::Guard;
 use crate::name::Name;
-use crate::queue::driver::{Driver, attend};
-use crate::queue::messages::Patience;
-use crate::queue::place_handle::{Granted, PlaceHandle};
 use crate::queue::queries;
-use crate::queue::queue_view::QueueView;
-use crate::queue::rule::Rule;
-use crate::queue::value::Value;
 use crate::queue::waiter::Waiter;
 use crate::session::Session;
+use crate::session::claim::Claim;
 use crate::session::paged_read::Read;
+use crate::session::slot::Progress;
 
 /// A way to wait for a hold that does more than to wait: `None` for plain waiting.
 pub(crate) type Waiting = Option<Box<dyn Wait>>;
@@ -31,12 +31,12 @@ pub(super) const ANSWER: Duration = Duration::from_secs(1);
 
 /// Waits for a hold, and may exchange the place for another one meanwhile.
 pub(crate) trait Wait: Send + Sync {
-    /// As [`Driver::hold`]. May be dropped at any time, and called again.
+    /// Returns when the claim is granted. May be dropped at any time, and called again.
     fn hold<'a>(
         &'a mut self,
         queue: &'a QueueHandle,
-        driver: &'a mut Box<Driver>,
-    ) -> Pin<Box<dyn Future<Output = Result<Option<Granted>>> + Send + 'a>>;
+        claim: &'a mut Claim,
+    ) -> Pin<Box<dyn Future<Output = Result<()>> + Send + 'a>>;
 }
 
 /// A name in a session: what every handle is made of.
@@ -47,6 +47,16 @@ pub(crate) struct QueueHandle {
     name: Result<Arc<Name>, Box<str>>,
     view: Arc<QueueView>,
     waiting: fn() -> Waiting,
+}
+
+/// What all handles of a name in a session share.
+#[derive(Debug, Default)]
+pub(crate) struct QueueView {
+    name: OnceLock<Arc<Name>>,
+    /// The last call has met others, so a try lists first.
+    contended: AtomicBool,
+    /// Withdraws the session's request for revocation when it is dropped.
+    pub(crate) request: Mutex<Option<DropGuard>>,
 }
 
 impl QueueHandle {
@@ -92,12 +102,9 @@ impl QueueHandle {
 
     pub(crate) async fn try_lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Option<G>> {
         let patience = if self.view.contended.load(Ordering::Relaxed) { Patience::TryAfterList } else { Patience::Try };
-        let mut driver = Driver::for_caller(&self.session, self.new_place(rule, value, patience)?);
-        driver.be_brief(self.session.core().call_limit);
-        match driver.hold().await? {
-            Some(granted) => Ok(Some(self.grant(*driver, granted))),
-            None => self.not_granted(&driver),
-        }
+        let mut claim = self.claim(rule, value, patience)?;
+        let is_free = claim.reach_within(Progress::Granted, self.session.core().call_limit).await?;
+        Ok(if is_free { Some(self.grant(claim)) } else { self.not_free() })
     }
 
     /// The direct children of the queue, oldest first.
@@ -120,35 +127,17 @@ impl QueueHandle {
         Value { since, ..Value::new(self.session.identity(), rule) }.to_bytes()
     }
 
-    /// Waits in the queue from its end on; or in the place that an earlier call of the session has just given up.
-    pub(super) fn driver(&self, rule: Rule, value: Vec<u8>) -> Result<Box<Driver>> {
-        match Driver::taken_over(&self.session, &self.view, rule, &value) {
-            Some(inherited) => Ok(inherited),
-            None => Ok(Driver::for_caller(&self.session, self.new_place(rule, value, Patience::Wait)?)),
-        }
+    pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, patience: Patience) -> Result<Claim> {
+        Ok(Claim::new(&self.session, Wish { name: self.name()?, rule, patience, value: value.into() }))
     }
 
-    fn new_place(&self, rule: Rule, value: Vec<u8>, patience: Patience) -> Result<Arc<PlaceHandle>> {
-        let core = self.session.core().clone();
-        Ok(PlaceHandle::new(core, self.name()?, self.view.clone(), rule, value.into(), patience, attend))
+    pub(super) fn grant<G: Grant>(&self, claim: Claim) -> G {
+        self.view.contended.store(claim.met_others(), Ordering::Relaxed);
+        G::of(Guard::of(claim), Seal(()))
     }
 
-    /// Waits for the hold of `driver`, or of the place that it is exchanged for.
-    pub(super) async fn wait(&self, driver: &mut Box<Driver>, waiting: &mut Waiting) -> Result<Option<Granted>> {
-        match waiting {
-            Some(waiting) => waiting.hold(self, driver).await,
-            None => driver.hold().await,
-        }
-    }
-
-    pub(super) fn grant<G: Grant>(&self, driver: Driver, granted: Granted) -> G {
-        self.view.contended.store(driver.met_others(), Ordering::Relaxed);
-        G::of(Guard::of(driver, granted), Seal(()))
-    }
-
-    /// The queue was not free; or it was, and the hold was lost before it could be given.
-    pub(super) fn not_granted<G>(&self, driver: &Driver) -> Result<Option<G>> {
+    pub(super) fn not_free<G>(&self) -> Option<G> {
         self.view.contended.store(true, Ordering::Relaxed);
-        driver.place().loss().map_or(Ok(None), |loss| Err(loss.into()))
+        None
     }
 }

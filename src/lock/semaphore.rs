@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use crate::engine::rule::Rule;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::lock::Ticket;
 use crate::lock::queue_handle::QueueHandle;
-use crate::queue::rule::Rule;
 use crate::queue::waiter::Waiter;
 use crate::session::Session;
 

@@ -8,11 +8,15 @@ use tokio::time::{Instant, timeout};
 
 use super::grant::Grant;
 use super::queue_handle::{ANSWER, QueueHandle, Waiting};
+use crate::engine::messages::Patience;
+use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::Guard;
-use crate::queue::driver::Driver;
-use crate::queue::rule::Rule;
+use crate::session::claim::Claim;
 use crate::session::paged_read::Read;
+use crate::session::slot::Progress;
+
+const SPENT: &str = "the ticket was granted before and is spent";
 
 /// A place in the queue, which you keep until you get the lock or drop the ticket.
 ///
@@ -49,7 +53,7 @@ use crate::session::paged_read::Read;
 #[must_use = "a ticket that is dropped gives its place up"]
 pub struct Ticket<G = Guard> {
     /// `None` once it is spent.
-    driver: Option<Box<Driver>>,
+    claim: Option<Box<Claim>>,
     waiting: Waiting,
     queue: QueueHandle,
     granted: PhantomData<fn() -> G>,
@@ -71,20 +75,14 @@ impl<G: Grant> Ticket<G> {
     ///
     /// Cancel safe. If you drop the future, you keep your place.
     pub async fn granted(&mut self) -> Result<G> {
-        loop {
-            let driver = self.driver.as_mut().expect("the ticket was granted before and is spent");
-            let granted = self.queue.wait(driver, &mut self.waiting).await;
-            let driver = self.driver.take().expect("looked at just now");
-            if let Ok(Some(granted)) = granted {
-                // It may watch something, or have sent for another place.
-                self.waiting = None;
-                return Ok(self.queue.grant(*driver, granted));
-            }
-            // It failed; or its turn came, and was lost again before anyone asked for it.
-            self.driver = Some(Driver::for_caller(self.queue.session(), driver.place().again()));
-            self.waiting = self.queue.new_waiting();
-            granted?;
-        }
+        let claim = self.claim.as_mut().expect(SPENT);
+        let granted = match &mut self.waiting {
+            Some(waiting) => waiting.hold(&self.queue, claim).await,
+            None => claim.reach(Progress::Granted).await.map(drop),
+        };
+        // It may watch something, or have sent for another place.
+        self.waiting = self.queue.new_waiting();
+        granted.map(|()| self.queue.grant(*self.claim.take().expect(SPENT)))
     }
 
     /// Returns how many are before you in the queue. You hold the lock if it is 0. With readers or a semaphore you can
@@ -103,10 +101,9 @@ impl<G: Grant> Ticket<G> {
     ///
     /// Cancel safe. Dropping the future has no effect.
     pub async fn position(&self) -> Result<usize> {
-        let driver = self.driver.as_ref().expect("the ticket was granted before and is spent");
-        let key = driver.place().key();
-        let position = self.queue.list(Read::Keys).await?.iter().position(|kv| kv.key() == &*key);
-        position.ok_or_else(|| Error::Lost(driver.place().lease_loss().unwrap_or(Loss::Deleted)))
+        let slot = self.claim.as_ref().expect(SPENT).slot().ok_or(Error::Lost(Loss::Deleted))?;
+        let position = self.queue.list(Read::Keys).await?.iter().position(|kv| kv.key() == &*slot.key);
+        position.filter(|_| slot.stands()).ok_or_else(|| Error::Lost(slot.lease.loss().unwrap_or(Loss::Deleted)))
     }
 }
 
@@ -123,9 +120,9 @@ impl QueueHandle {
     }
 
     pub(crate) async fn enqueue<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
-        let mut driver = self.driver(rule, value)?;
-        driver.enter().await?;
-        Ok(self.ticket(driver))
+        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        claim.reach(Progress::Queued).await?;
+        Ok(self.ticket(claim))
     }
 
     /// Waits for at most `limit`. If that is short, etcd still has the time to answer that the lock is free.
@@ -136,29 +133,21 @@ impl QueueHandle {
         limit: Duration,
     ) -> Result<Option<G>> {
         let begun = Instant::now();
-        let mut driver = self.driver(rule, value)?;
-        driver.be_brief(limit.max(ANSWER));
-        // A place that was taken over may have nothing to ask etcd.
-        timeout(limit.max(ANSWER), driver.meet()).await.unwrap_or(Err(Error::Unknown))?;
-        driver.be_patient();
-        let mut ticket = self.ticket(driver);
-        if let Ok(granted) = timeout(limit.saturating_sub(begun.elapsed()), ticket.granted()).await {
-            return granted.map(Some);
-        }
-        let driver = ticket.driver.take().expect("it was not granted");
-        // It may hold by an event that came together with the end of the time.
-        match driver.place().grant_now() {
-            Some(granted) => Ok(Some(self.grant(*driver, granted))),
-            None => self.not_granted(&driver),
+        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
+        let mut ticket = self.ticket(claim);
+        match timeout(limit.saturating_sub(begun.elapsed()), ticket.granted()).await {
+            Ok(granted) => granted.map(Some),
+            Err(_) => Ok(self.not_free()),
         }
     }
 
     /// A place that is not in the queue yet, unless an earlier call has just given it up.
     pub(super) fn enter<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
-        Ok(self.ticket(self.driver(rule, value)?))
+        Ok(self.ticket(self.claim(rule, value, Patience::Wait)?))
     }
 
-    fn ticket<G>(&self, driver: Box<Driver>) -> Ticket<G> {
-        Ticket { waiting: self.new_waiting(), driver: Some(driver), queue: self.clone(), granted: PhantomData }
+    fn ticket<G>(&self, claim: Claim) -> Ticket<G> {
+        Ticket { waiting: self.new_waiting(), claim: Some(Box::new(claim)), queue: self.clone(), granted: PhantomData }
     }
 }

@@ -13,11 +13,11 @@ use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use crate::engine::rule::Rule;
+use crate::engine::value::Value;
 use crate::error::Result;
 use crate::guard::Guard;
 use crate::lock::queue_handle::QueueHandle;
-use crate::queue::rule::Rule;
-use crate::queue::value::Value;
 use crate::session::{Health, Session};
 
 /// One partition, while this replica holds it.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::assignment::{Claims, assign};
+use crate::engine::value::Value;
 use crate::error::{Error, Result};
 use crate::group::MemberInfo;
 use crate::name::{Name, Revision};
 use crate::owner::lease_of;
-use crate::queue::value::Value;
 use crate::session::Core;
 use crate::session::list_watch::ListWatch;
 use crate::token::FencingToken;

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
 
-use super::rule::Rule;
-use super::value::Value;
+use crate::engine::rule::Rule;
+use crate::engine::value::Value;
 use crate::kind::Kind;
 use crate::owner::{identity, is_ours, lease_of};
 use crate::token::FencingToken;
@@ -178,7 +178,7 @@ pub(crate) fn holding<'a>(queue: impl IntoIterator<Item = &'a Waiter>) -> Vec<(u
 fn rule(waiter: &Waiter) -> Rule {
     let tail = waiter.key().rsplit('/').next().unwrap_or_default();
     match (waiter.kind(), waiter.permits(), waiter.capacity()) {
-        _ if tail.starts_with(Rule::READ.lane()) => Rule::READ,
+        _ if tail.starts_with(Rule::READ.lane().prefix()) => Rule::READ,
         (Some(Kind::Semaphore), Some(weight), Some(permits)) if (1..=permits).contains(&weight) => {
             Rule::semaphore(permits, weight)
         }
@@ -190,7 +190,7 @@ fn rule(waiter: &Waiter) -> Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::queue::value::Value;
+    use crate::engine::value::Value;
     use etcd_client::KeyValue;
     use etcd_client::proto::PbKeyValue;
 

@@ -75,7 +75,7 @@ impl RevocationRequested {
     pub(crate) fn of(guard: &Guard) -> Self {
         Self {
             core: guard.session().core().clone(),
-            name: guard.place().name().clone(),
+            name: guard.slot().wish.name.clone(),
             token: guard.token(),
             lost: guard.lost(),
             waiting: Mutex::default(),

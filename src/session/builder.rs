@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use tokio::sync::{Notify, mpsc, watch as channel};
+use tokio::sync::{Notify, watch as channel};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -14,13 +14,12 @@ use super::core::{Core, Phase};
 use super::direct::Direct;
 use super::endpoints::Endpoints;
 use super::handle::Session;
-use super::orphans::OrphanedKeys;
 use super::per_name::PerName;
+use super::places::Driver;
 use super::renewal::{CALL_LIMIT, Keeper};
 use super::renewal_thread::Isolation;
 use super::requests::Requests;
-use super::turns::Turns;
-use super::{cleanup, direct, health, renewal, watch};
+use super::{direct, driver, health, renewal, watch};
 use crate::error::{Error, Result};
 use crate::reach::Options;
 use crate::{name, telemetry};
@@ -263,7 +262,6 @@ impl SessionBuilder {
 
     async fn start(self) -> Result<Session> {
         telemetry::describe();
-        let (departures, departing) = mpsc::unbounded_channel();
         let identity = self.identity.unwrap_or_else(default_identity);
         let connected = self.connection.open(self.patience).await?;
         let call_limit = (self.ttl / 2).clamp(Duration::from_secs(1), CALL_LIMIT);
@@ -282,12 +280,10 @@ impl SessionBuilder {
             health: channel::Sender::new(health::Health::Safe),
             watches: watch::Watches::default(),
             watched_history: 0.into(),
-            numbers: name::Numbers::default(),
+            numbers: Arc::default(),
             queue_views: PerName::default(),
             direct: direct.clone(),
-            turns: Turns::default(),
-            departures,
-            orphans: OrphanedKeys::default(),
+            driver: Driver::default(),
             renew_now: Notify::new(),
             runs: TaskTracker::new(),
             closing: CancellationToken::new(),
@@ -310,7 +306,7 @@ impl SessionBuilder {
         if let Some(direct) = direct {
             tokio::spawn(direct::socket::run(core.clone(), direct));
         }
-        tokio::spawn(cleanup::run(core, departing));
+        core.spawn(driver::run(core.clone()));
         Ok(session)
     }
 }

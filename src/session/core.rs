@@ -3,12 +3,11 @@
 use std::future::Future;
 use std::mem::{discriminant, replace};
 use std::ops::Deref;
-use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::{Notify, mpsc, watch as channel};
+use tokio::sync::{Notify, watch as channel};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -16,10 +15,9 @@ use super::direct::handover::DirectHandover;
 use super::health::Health;
 use super::kv::Kv;
 use super::lease::{Lease, Revoker};
-use super::orphans::OrphanedKeys;
 use super::per_name::PerName;
+use super::places::Driver;
 use super::requests::Requests;
-use super::turns::Turns;
 use super::watch::{Notice, Watcher, Watches};
 use crate::error::{Error, Loss, Result};
 use crate::name::{self, Key, Numbers, Revision};
@@ -40,36 +38,18 @@ pub(crate) struct Core {
     /// How often the history had been rewound when the last watch stream ended. Until then the stream may have reported
     /// deletions of an earlier history.
     pub(super) watched_history: AtomicU64,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: Arc<Numbers>,
     /// What is known of each queue.
     pub(crate) queue_views: PerName,
     /// For direct hand-over, if the session uses it.
     pub(crate) direct: Option<Arc<DirectHandover>>,
-    pub(crate) turns: Turns,
-    pub(super) departures: mpsc::UnboundedSender<Box<dyn Cleanup>>,
-    pub(crate) orphans: OrphanedKeys,
+    pub(super) driver: Driver,
     /// Requests a renewal at once, because a key is missing and a revoked lease would explain it.
     pub(super) renew_now: Notify,
     /// The running `run` calls. Their work is dropped before the lease is revoked.
     pub(crate) runs: TaskTracker,
     pub(super) closing: CancellationToken,
     pub(crate) runtime: tokio::runtime::Handle,
-}
-
-/// A place whose owner was dropped.
-pub(crate) trait Cleanup: Send {
-    /// Returns whether anything is left to do. Comes before all others.
-    fn begin(&mut self) -> bool;
-    /// The queue in which its key is.
-    fn queue(&self) -> &str;
-    /// Returns its key, if only the deletion of this key is left to do.
-    fn last_key(&mut self) -> Option<Key>;
-    /// Its key was deleted.
-    fn deleted(&mut self);
-    /// The outcome of the deletion is unknown.
-    fn unheard(&mut self);
-    /// Does everything that is left to do.
-    fn finish(self: Box<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
 /// The state of a session.
@@ -91,7 +71,7 @@ pub(super) enum Phase {
 }
 
 /// Ends the session if the task that owns this panics. Otherwise others would wait for this task for ever.
-pub(super) struct FinishOnPanic<'a>(pub(super) &'a Core);
+pub(super) struct FinishOnPanic<'a>(pub(super) &'a Arc<Core>);
 
 impl Drop for FinishOnPanic<'_> {
     fn drop(&mut self) {
@@ -161,10 +141,6 @@ impl Core {
         self.closing.cancelled().await;
     }
 
-    pub(crate) fn identity(&self) -> &str {
-        &self.identity
-    }
-
     pub(crate) fn namespace(&self) -> &str {
         &self.namespace
     }
@@ -186,12 +162,6 @@ impl Core {
         });
     }
 
-    /// Hands a place whose owner was dropped to the clean-up.
-    pub(crate) fn take(&self, departing: Box<dyn Cleanup>) {
-        // If the session has ended, the key was deleted with its lease.
-        let _ = self.departures.send(departing);
-    }
-
     /// Checks the lease, because a key is missing and a revoked lease would explain it.
     pub(crate) fn doubt_lease(&self) {
         self.renew_now.notify_one();
@@ -206,10 +176,7 @@ impl Core {
         // Not inside, where a subscriber of these events could not read the health. A new deadline does not end the jeopardy.
         if discriminant(&last) != discriminant(&health) {
             match health {
-                Health::Jeopardy(deadline) => {
-                    telemetry::jeopardy();
-                    tracing::warn!(?deadline, "renewals are failing");
-                }
+                Health::Jeopardy(_) => telemetry::jeopardy(),
                 Health::Safe => tracing::info!("renewals are acknowledged again"),
                 Health::Lost(_) => {}
             }
@@ -224,7 +191,7 @@ impl Core {
     }
 
     /// Ends the session. From now on, calls return [`Error::Closed`].
-    pub(super) fn finish(&self) {
+    pub(super) fn finish(self: &Arc<Self>) {
         self.closing.cancel();
         self.phase.send_modify(|phase| {
             let last = match phase {
@@ -236,6 +203,7 @@ impl Core {
             };
             *phase = Phase::Closed { last };
         });
+        self.check_lease();
         self.set_health(Health::Lost(Loss::Closed));
     }
 
@@ -272,9 +240,9 @@ impl Deref for Core {
 struct FenceWatch(Weak<Core>);
 
 impl Watcher for FenceWatch {
-    fn tell(self: Arc<Self>, notice: Notice) {
+    fn tell(self: Arc<Self>, notice: &Notice) {
         // A watch that has just started may have missed the deletion.
-        if let (Notice::Deleted { .. } | Notice::Covered { .. }, Some(core)) = (notice, self.0.upgrade()) {
+        if let (Notice::Changed { .. } | Notice::Covered { .. }, Some(core)) = (notice, self.0.upgrade()) {
             core.doubt_lease();
         }
     }

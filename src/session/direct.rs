@@ -6,7 +6,7 @@
 //! learns of the release from etcd, as without direct hand-over.
 //!
 //! - [`datagram`] is their form, [`handover`] decides what to answer and whom to tell, [`socket`] sends and receives.
-//! - A place asks and answers in [`queue::receipts`](crate::queue).
+//! - The [engine](crate::engine) decides whom to ask, and who may answer.
 
 pub(crate) mod datagram;
 pub(crate) mod handover;

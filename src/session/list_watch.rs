@@ -39,7 +39,7 @@ impl ListWatch {
     fn new(core: &Arc<Core>, key: Key, scope: Scope) -> Self {
         let signal = Arc::new(Signal::default());
         // If the watch has already started, its earlier events went to others, so a read is due.
-        let due = core.watches.watch_all(&key, scope, None, signal.clone()).is_some();
+        let due = core.watches.watch(&key, scope, None, signal.clone()).is_some();
         Self { core: core.clone(), key, scope, signal, due, delays: retry::delays() }
     }
 
@@ -53,7 +53,7 @@ impl ListWatch {
         let (key, scope) = (&self.key, self.scope);
         let options = || match scope {
             Scope::Key => GetOptions::new(),
-            Scope::Prefix => GetOptions::new().with_prefix(),
+            Scope::Deletions | Scope::Prefix => GetOptions::new().with_prefix(),
         };
         loop {
             if let Some(reason) = self.signal.denied() {
@@ -121,12 +121,9 @@ impl Signal {
 }
 
 impl Watcher for Signal {
-    fn tell(self: Arc<Self>, notice: Notice) {
-        match notice {
-            // `Covered` follows when the watch has started again.
-            Notice::Broken => return,
-            Notice::Denied { reason } => *self.denied.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason),
-            _ => {}
+    fn tell(self: Arc<Self>, notice: &Notice) {
+        if let Notice::Denied { reason, .. } = notice {
+            *self.denied.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason.clone());
         }
         self.changed.notify_one();
     }

@@ -43,7 +43,11 @@ pub(super) struct Keeper {
 impl Drop for Keeper {
     fn drop(&mut self) {
         self.core.finish();
-        self.core.orphans.cut_off();
+        if let Some((keys, expires_in)) = self.core.take_orphans().filter(|(_, expires_in)| !expires_in.is_zero()) {
+            let (key, keys) = (String::from_utf8_lossy(&keys[0]), keys.len());
+            let told = "locks could not be released because the runtime of their session has shut down";
+            tracing::warn!(%key, keys, ?expires_in, "{told}: etcd keeps their keys until the lease expires");
+        }
     }
 }
 
@@ -59,6 +63,7 @@ pub(super) async fn run(keeper: &Keeper, mut lease: Arc<Lease>) {
             loss = renewal_streams::renew(core, &keeper.requests, &lease, &failure) => loss,
         };
         lease.end(loss);
+        core.check_lease();
         core.set_health(Health::Lost(loss));
         if loss == Loss::Closed {
             close(keeper, &lease).await;
@@ -73,7 +78,8 @@ pub(super) async fn run(keeper: &Keeper, mut lease: Arc<Lease>) {
         tracing::info!(lease = lease.id, "the session has a new lease");
         core.begin(&lease);
     }
-    core.orphans.gone();
+    // They are gone with the lease.
+    core.take_orphans();
 }
 
 /// Returns the next lease, or `None` if the session was closed before there was one.

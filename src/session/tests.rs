@@ -1,7 +1,7 @@
 //! If a task of the session panics, the session ends, and nobody believes in its locks any more.
 
 use std::future::Future;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
@@ -12,9 +12,8 @@ use tracing_subscriber::filter::{Targets, filter_fn};
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use super::core::Cleanup;
 use super::core::Phase;
-use super::watch::{Notice, Watcher};
+use super::watch::{Notice, Scope, Watcher};
 use super::{Health, Session};
 use crate::connect_options;
 use crate::error::{Error, Loss};
@@ -29,7 +28,7 @@ const LONG: Duration = Duration::from_secs(120);
 struct Panics;
 
 impl Watcher for Panics {
-    fn tell(self: Arc<Self>, _: Notice) {
+    fn tell(self: Arc<Self>, _: &Notice) {
         panic!("on purpose");
     }
 }
@@ -37,33 +36,6 @@ impl Watcher for Panics {
 impl Wake for Panics {
     fn wake(self: Arc<Self>) {
         panic!("on purpose");
-    }
-}
-
-/// Gives its key, or none, and panics then.
-struct Departs(Option<Key>);
-
-impl Cleanup for Departs {
-    fn begin(&mut self) -> bool {
-        true
-    }
-
-    fn queue(&self) -> &str {
-        "name/"
-    }
-
-    fn last_key(&mut self) -> Option<Key> {
-        self.0.clone()
-    }
-
-    fn deleted(&mut self) {
-        panic!("on purpose");
-    }
-
-    fn unheard(&mut self) {}
-
-    fn finish(self: Box<Self>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async { panic!("on purpose") })
     }
 }
 
@@ -91,27 +63,22 @@ async fn ends_session(session: Session, loss: Loss, panic: impl AsyncFnOnce(&Ses
 #[tokio::test]
 async fn a_panic_in_the_watch_stream_ends_the_session() {
     ends(Loss::Closed, async |session| {
-        session.core().watches.watch(&Key::from(*b"key"), None, Arc::new(Panics));
+        session.core().watches.watch(&Key::from(*b"key"), Scope::Key, None, Arc::new(Panics));
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_panic_in_a_departure_ends_the_session() {
-    ends(Loss::Closed, async |session| session.core().take(Box::new(Departs(None)))).await;
-}
-
-/// One alone, and two that leave together.
-#[tokio::test]
-async fn a_panic_in_a_batch_of_departures_ends_the_session() {
-    for count in [1, 2] {
-        ends(Loss::Closed, async |session| {
-            for n in 0..count {
-                session.core().take(Box::new(Departs(Some(Key::from([b'k', n])))));
-            }
-        })
-        .await;
-    }
+async fn a_panic_in_the_engine_ends_the_session() {
+    ends(Loss::Closed, async |session| {
+        let core = session.core().clone();
+        let caller = tokio::spawn(async move { core.report::<()>(|_| panic!("on purpose")) });
+        assert!(caller.await.is_err());
+        // The next report finds it out.
+        session.core().check_lease();
+        session.health().wait_for(|health| !health.is_safe()).await.expect("the session is there");
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! 1. A watch starts at the present revision. etcd serves watches that start earlier only every 100 ms. The watcher
 //!    learns from which revision on it gets all deletions, and reads what happened before.
-//! 2. If a watch breaks, its watchers first hear that it has. Then it starts again at the present revision.
+//! 2. If a watch breaks, it starts again at the present revision, and its watchers hear that.
 //! 3. Watchers of the same key share one watch. The watch stays open for a while after the last of them, so a session
 //!    that takes the same lock again and again finds it open. No watcher is called while the state is locked.
 
@@ -12,18 +12,13 @@ pub(super) mod stream;
 mod tests;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::name::{Key, Revision};
-
-/// A place that watches no other key starts to watch its own key after this time. Short critical sections, and waiters
-/// that give up earlier, need no watch.
-const OWN_WATCH_AGE: Duration = Duration::from_millis(100);
 
 /// How long a watch stays open when nobody needs it, and how many such watches there may be.
 const LINGER: Duration = Duration::from_secs(1);
@@ -36,47 +31,25 @@ const UNHEARD: u8 = 1;
 /// What a watcher hears.
 #[derive(Clone, Debug)]
 pub(crate) enum Notice {
-    /// All deletions after `from` will be reported.
-    Covered {
-        key: Key,
-        from: Revision,
-    },
-    Deleted {
-        key: Key,
-        at: Revision,
-    },
-    /// A key with the watched prefix was written.
-    Written,
-    /// Deletions may have been missed. `Covered` follows when the watch has started again.
-    Broken,
+    /// The watch of this key or prefix reports all deletions after `from`.
+    Covered { key: Key, from: Revision },
+    /// Keys were written or deleted. All deletions of one revision come together.
+    Changed { deleted: Vec<(Key, Revision)> },
     /// etcd does not let this client watch the key.
-    Denied {
-        reason: Arc<str>,
-    },
-    /// A guard of this session was handed over in memory. Its key will be deleted later.
-    Handed {
-        key: Key,
-        created: Revision,
-        lease: i64,
-        exclusive: bool,
-    },
-    /// The place has existed or waited for a while: see [`Watches::remind`].
-    Aged,
-    /// No other place of this session waits before it any more.
-    First,
+    Denied { key: Key, reason: Arc<str> },
+    /// The holder of the key has proved its release. The key will be deleted later.
+    Receipt { key: Key, created: Revision },
 }
 
 /// Waits for a key. It is called in the stream's own task, so it must not block.
 pub(crate) trait Watcher: Send + Sync {
-    fn tell(self: Arc<Self>, notice: Notice);
+    fn tell(self: Arc<Self>, notice: &Notice);
 }
 
 #[derive(Default)]
 pub(crate) struct Watches {
     state: Mutex<State>,
     wake: Notify,
-    /// See [`Watches::restarts`].
-    restarts: AtomicU64,
 }
 
 #[derive(Default)]
@@ -91,8 +64,6 @@ struct State {
     doubted: Option<Key>,
     /// Keys whose watches nobody needs, with the time since when. They may be needed again.
     idle: VecDeque<(Instant, Key)>,
-    /// Places without a watch of their own key, in order of age.
-    young: VecDeque<(Instant, Weak<dyn Watcher>)>,
     /// The watch on the fence key of the session's lease. It keeps the stream open.
     fence_watch: Option<(Key, Arc<dyn Watcher>)>,
 }
@@ -102,6 +73,8 @@ struct State {
 pub(crate) enum Scope {
     /// The deletions of one key.
     Key,
+    /// The deletions of the keys with a prefix.
+    Deletions,
     /// Whatever happens to the keys with a prefix.
     Prefix,
 }
@@ -128,7 +101,7 @@ struct Watch {
 pub(crate) struct Coverage {
     /// All deletions after this revision.
     pub(crate) from: Revision,
-    /// The last of them.
+    /// The last of them. With a prefix, `from` moves on instead.
     pub(crate) deleted: Option<Revision>,
 }
 
@@ -153,13 +126,8 @@ enum Sending {
 
 impl Watches {
     /// Watches `key` for `watcher`, from now on or from `after` on. If the key is already watched, returns what was
-    /// reported before.
-    pub(crate) fn watch(&self, key: &Key, after: Option<Revision>, watcher: Arc<dyn Watcher>) -> Option<Coverage> {
-        self.watch_all(key, Scope::Key, after, watcher)
-    }
-
-    /// Like [`watch`](Self::watch), for a key or a prefix. A key and a prefix must not be the same.
-    pub(crate) fn watch_all(
+    /// reported before. A key and a prefix must not be the same.
+    pub(crate) fn watch(
         &self,
         key: &Key,
         scope: Scope,
@@ -202,35 +170,9 @@ impl Watches {
         }
     }
 
-    /// Returns a number that grows whenever the stream ends and whenever it is open again. If the number has changed
-    /// between two replies or notices, anything may have happened in etcd meanwhile.
-    pub(crate) fn restarts(&self) -> u64 {
-        self.restarts.load(Ordering::Acquire)
-    }
-
-    fn restarted(&self) {
-        self.restarts.fetch_add(1, Ordering::AcqRel);
-    }
-
-    /// Calls all watchers of `key` in this session.
-    pub(crate) fn announce(&self, key: &Key, notice: &Notice) {
-        let watchers = self.lock().watches.get(key).map_or_else(Vec::new, |watch| watch.watchers.clone());
-        watchers.into_iter().for_each(|watcher| watcher.tell(notice.clone()));
-    }
-
-    /// Calls `watcher` in a while: its place is then old enough to watch its own key, or to be looked after.
-    pub(crate) fn remind(&self, watcher: Weak<dyn Watcher>) {
-        let mut state = self.lock();
-        state.young.push_back((Instant::now() + OWN_WATCH_AGE, watcher));
-        if state.young.len() == 1 {
-            drop(state);
-            self.wake.notify_one();
-        }
-    }
-
     /// Watches the fence key of the session's lease. If the lease is revoked, this is the first sign.
     pub(super) fn watch_fence(&self, key: Key, watcher: Arc<dyn Watcher>) {
-        self.watch(&key, None, watcher.clone());
+        self.watch(&key, Scope::Key, None, watcher.clone());
         let last = self.lock().fence_watch.replace((key, watcher));
         if let Some((key, watcher)) = last {
             self.unwatch(&key, &watcher);
@@ -262,18 +204,12 @@ impl Watches {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the holds that are old enough to watch their own key, and when to ask again.
-    fn aged(&self, now: Instant) -> (Vec<Weak<dyn Watcher>>, Option<Instant>) {
-        let mut state = self.lock();
-        let count = state.young.iter().take_while(|(at, _)| *at <= now).count();
-        let aged = state.young.drain(..count).map(|(_, watcher)| watcher).collect();
-        // What is due but was not done waits for an answer of etcd.
-        let tidy_at = state.idle.front().map(|(since, _)| *since + LINGER).filter(|at| *at > now);
-        let next = state.young.front().map(|(at, _)| *at).into_iter().chain(tidy_at).min();
-        (aged, next)
+    /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.
+    fn next_tidy(&self, now: Instant) -> Option<Instant> {
+        self.lock().idle.front().map(|(since, _)| *since + LINGER).filter(|at| *at > now)
     }
 
-    /// Reports all watches as broken, and requests those that are still needed again.
+    /// Requests the watches that are still needed again.
     fn broken(&self) {
         let mut state = self.lock();
         let State { watches, ids, last_id, requests, surplus, idle, doubted, .. } = &mut *state;
@@ -283,17 +219,13 @@ impl Watches {
         watches.retain(|_, watch| !watch.watchers.is_empty());
         requests.clear();
         ids.clear();
-        let mut told = Vec::new();
         for (key, watch) in watches {
             *last_id += 1;
             (watch.id, watch.after, watch.sent, watch.told) = (*last_id, None, false, None);
             ids.insert(watch.id, key.clone());
             let push = if doubted.as_ref() == Some(key) { VecDeque::push_front } else { VecDeque::push_back };
             push(requests, Request::Create(key.clone(), watch.id));
-            told.extend(watch.watchers.iter().cloned());
         }
-        drop(state);
-        told.into_iter().for_each(|watcher| watcher.tell(Notice::Broken));
     }
 
     /// Records that a watch has started, or has reported a deletion. Returns whom to call.
@@ -304,7 +236,11 @@ impl Watches {
         let from = watch.after.take().unwrap_or(at);
         let told = watch.told.get_or_insert(Coverage { from, deleted: None });
         if deletion {
-            told.deleted = Some(at);
+            if watch.scope == Scope::Key {
+                told.deleted = Some(at)
+            } else {
+                told.from = told.from.max(at)
+            }
             watch.unheard += u8::from(watch.watchers.is_empty());
         }
         let delivery = Delivery { key, from: told.from, watchers: watch.watchers.clone() };

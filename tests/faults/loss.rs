@@ -418,14 +418,16 @@ async fn a_ticket_that_holds_and_loses_its_key_queues_again() -> TestResult {
     .await
 }
 
-/// Deletes a key where the session cannot hear of it. Afterwards its stream stands again, with so many watches in all.
+/// Deletes a key where the session cannot hear of it. There are so many watches in all before that.
 async fn delete_unheard(world: &World, detour: &Detour, key: &str, watches: f64) -> TestResult {
     equals("watches", watches, async || world.watches().await).await;
     detour.link.set(Mode::Cut);
-    until("the stream is broken", async || world.watches().await < watches).await;
+    // The other session has the smaller half.
+    let broken = (watches / 2.0).floor();
+    equals("watches", broken, async || world.watches().await).await;
     world.client().delete(key, None).await?;
     detour.link.set(Mode::Pass);
-    equals("watches", watches, async || world.watches().await).await;
+    until("the stream stands again", async || world.watches().await > broken).await;
     Ok(())
 }
 
@@ -470,7 +472,7 @@ async fn a_ticket_whose_key_went_unheard_is_not_handed_a_hold() -> TestResult {
         let mut ticket = session.mutex("name").enqueue().await?;
         let keys = world.keys("name/").await;
         let key = keys.iter().find(|key| *key != before.key()).expect("both queue");
-        delete_unheard(world, &detour, key, 4.0).await?;
+        delete_unheard(world, &detour, key, 3.0).await?;
         hears(&session, &other).await?;
         before.unlock().await?;
         let guard = soon("the guard", ticket.granted()).await?;
@@ -494,7 +496,8 @@ async fn a_ticket_whose_key_went_unheard_blocks_nobody() -> TestResult {
         let keys = world.keys("name/").await;
         let key = keys.iter().find(|key| *key != before.key()).expect("both queue");
         let next = tokio::spawn(async move { mutex.lock().await });
-        delete_unheard(world, &detour, key, 6.0).await?;
+        until("the next one queues", async || world.keys("name/").await.len() == 3).await;
+        delete_unheard(world, &detour, key, 5.0).await?;
         before.unlock().await?;
         soon("the next one", next).await??.unlock().await?;
         soon("the ticket", ticket.granted()).await?.unlock().await?;
@@ -540,7 +543,8 @@ async fn a_ticket_in_the_middle_whose_key_went_unheard_blocks_nobody() -> TestRe
         let keys = world.keys("name/").await;
         let key = keys.iter().find(|key| !earlier.contains(key)).expect("it queues");
         let last = tokio::spawn(async move { last.lock().await });
-        delete_unheard(world, &detour, key, 7.0).await?;
+        until("the last one queues", async || world.keys("name/").await.len() == 4).await;
+        delete_unheard(world, &detour, key, 5.0).await?;
         before.unlock().await?;
         soon("the first one", first).await??.unlock().await?;
         soon("the last one", last).await??.unlock().await?;

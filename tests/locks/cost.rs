@@ -241,7 +241,7 @@ async fn a_hand_off_adds_one_read_at_most() -> TestResult {
 
 /// A queue is waited in for nothing: after it has settled, nobody asks until somebody goes.
 #[tokio::test]
-async fn a_hundred_waiters_cost_one_watch_each() -> TestResult {
+async fn a_hundred_waiters_of_a_session_cost_two_watches() -> TestResult {
     on_etcd(async |world: &World| {
         let (holding, waiting) = (world.session().await?, world.session().await?);
         let guard = holding.mutex("name").lock().await?;
@@ -249,8 +249,8 @@ async fn a_hundred_waiters_cost_one_watch_each() -> TestResult {
         for _ in 0..100 {
             tickets.push(waiting.mutex("name").enqueue().await?);
         }
-        // Two fence keys, the holder's key on either session, and a hundred places: neighbours share.
-        world.settled_requests(2.0 + 2.0 + 100.0).await;
+        // Two fence keys, the holder's key on either session, and one watch for all hundred places.
+        world.settled_requests(2.0 + 2.0 + 1.0).await;
         drop(tickets);
         guard.unlock().await?;
         Ok(())

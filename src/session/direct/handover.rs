@@ -70,11 +70,10 @@ struct Released {
 
 struct Awaited {
     key: Key,
-    lease: i64,
     address: SocketAddr,
     hash: [u8; 32],
     asked: Instant,
-    places: Vec<(u64, Weak<dyn Watcher>)>,
+    watcher: Weak<dyn Watcher>,
 }
 
 /// The secret of a key that the session has or will create. Dropping it forgets the questions about the key.
@@ -88,7 +87,6 @@ pub(crate) struct SealedKey {
 /// A question that a place has sent. Dropping it means that the place does not wait for the answer any more.
 pub(crate) struct Question {
     exchange: Arc<DirectHandover>,
-    id: u64,
     of: Use,
 }
 
@@ -96,7 +94,6 @@ pub(crate) struct Question {
 pub(crate) struct Asked<'a> {
     pub(crate) key: &'a Key,
     pub(crate) created: Revision,
-    pub(crate) lease: i64,
     pub(crate) address: SocketAddr,
     pub(crate) hash: [u8; 32],
 }
@@ -121,17 +118,13 @@ impl DirectHandover {
         Some(SealedKey { exchange: self.clone(), key, id, secret })
     }
 
-    /// Asks the owner of a key for its receipt. `place` hears [`Notice::Handed`] when it has come.
-    pub(crate) fn ask(self: &Arc<Self>, cluster: u64, asked: &Asked<'_>, place: Weak<dyn Watcher>) -> Question {
-        let Asked { key, created, lease, address, hash } = *asked;
+    /// Asks the owner of a key for its receipt. `watcher` hears [`Notice::Receipt`] when it has come.
+    pub(crate) fn ask(self: &Arc<Self>, cluster: u64, asked: &Asked<'_>, watcher: Weak<dyn Watcher>) -> Question {
+        let Asked { key, created, address, hash } = *asked;
         let of = Use { key: KeyHash::new(cluster, key), created };
-        let mut tables = self.lock();
-        let (id, now) = (tables.next_id(), Instant::now());
-        let awaited = || Awaited { key: key.clone(), lease, address, hash, asked: now, places: Vec::new() };
-        tables.awaited.entry(of).or_insert_with(awaited).places.push((id, place));
-        drop(tables);
+        self.lock().awaited.insert(of, Awaited { key: key.clone(), address, hash, asked: Instant::now(), watcher });
         self.send(&Datagram::Question(of), address);
-        Question { exchange: self.clone(), id, of }
+        Question { exchange: self.clone(), of }
     }
 
     /// Processes a datagram from anybody.
@@ -171,18 +164,18 @@ impl DirectHandover {
         None
     }
 
-    /// Tells the places that wait for this release, if the secret matches what etcd says. Returns why not.
+    /// Tells the watcher of this release, if the secret matches what etcd says. Returns why not.
     fn take(&self, of: Use, secret: &Secret) -> Option<&'static str> {
         let mut tables = self.lock();
         let Some(awaited) = tables.awaited.get(&of) else { return Some("unknown") };
         if awaited.hash != secret.hash() {
             return Some("forged");
         }
-        let Awaited { key, lease, places, .. } = tables.awaited.remove(&of)?;
+        let Awaited { key, watcher, .. } = tables.awaited.remove(&of)?;
         tables.check_later(key.clone(), of.created);
         drop(tables);
-        for place in places.into_iter().filter_map(|(_, place)| place.upgrade()) {
-            place.tell(Notice::Handed { key: key.clone(), created: of.created, lease, exclusive: true });
+        if let Some(watcher) = watcher.upgrade() {
+            watcher.tell(&Notice::Receipt { key, created: of.created });
         }
         None
     }
@@ -291,22 +284,9 @@ impl Drop for SealedKey {
     }
 }
 
-impl Question {
-    /// Returns whether it is about this use of a key.
-    pub(crate) fn is_about(&self, created: Revision) -> bool {
-        // No two keys are created at the same revision.
-        self.of.created == created
-    }
-}
-
 impl Drop for Question {
     fn drop(&mut self) {
-        let mut tables = self.exchange.lock();
-        let Some(awaited) = tables.awaited.get_mut(&self.of) else { return };
-        awaited.places.retain(|(id, _)| *id != self.id);
-        if awaited.places.is_empty() {
-            tables.awaited.remove(&self.of);
-        }
+        self.exchange.lock().awaited.remove(&self.of);
     }
 }
 

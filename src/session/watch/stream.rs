@@ -10,8 +10,8 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -24,7 +24,9 @@ use crate::session::core::{Core, FinishOnPanic};
 use crate::session::kv::Epoch;
 use crate::session::requests::FRESH;
 use crate::{retry, telemetry};
-use etcd_client::{EventType, WatchFilterType, WatchOptions, WatchRequestSender, WatchResponse, WatchResponseStream};
+use etcd_client::{
+    Event, EventType, WatchFilterType, WatchOptions, WatchRequestSender, WatchResponse, WatchResponseStream,
+};
 
 /// Keeps the stream open until the session closes.
 pub(crate) async fn run(core: Arc<Core>) {
@@ -35,7 +37,7 @@ pub(crate) async fn run(core: Arc<Core>) {
     }
 }
 
-async fn keep(core: &Core) {
+async fn keep(core: &Arc<Core>) {
     let mut delays = retry::delays();
     let mut fresh_until = Instant::now();
     let mut is_first = true;
@@ -49,7 +51,7 @@ async fn keep(core: &Core) {
                 let opened = Instant::now();
                 let rewound = async {
                     if !was_first {
-                        core.watches.restarted();
+                        core.report(|places| places.engine.interrupted());
                         tokio::select! {
                             () = core.doubt_history() => {}
                             () = epoch.over() => {}
@@ -63,7 +65,7 @@ async fn keep(core: &Core) {
                     why = stream.serve(core) => why,
                 };
                 core.watches.broken();
-                core.watches.restarted();
+                core.report(|places| places.engine.interrupted());
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
                 if opened.elapsed() > core.ttl {
@@ -150,6 +152,7 @@ fn options(id: i64, scope: Scope, start: Option<Revision>) -> WatchOptions {
     let options = WatchOptions::new().with_watch_id(id);
     let options = match scope {
         Scope::Key => options.with_filters([WatchFilterType::NoPut]),
+        Scope::Deletions => options.with_filters([WatchFilterType::NoPut]).with_prefix(),
         Scope::Prefix => options.with_prefix(),
     };
     start.map_or(options.clone(), |start| options.with_start_revision(start))
@@ -165,8 +168,7 @@ impl Stream {
             if let Err(why) = self.send_requests(&core.watches, now).await {
                 return why;
             }
-            let (aged, next) = core.watches.aged(now);
-            aged.iter().filter_map(Weak::upgrade).for_each(|watcher| watcher.tell(Notice::Aged));
+            let next = core.watches.next_tidy(now);
             let silent = self.heard + core.ttl;
             tokio::select! {
                 biased;
@@ -239,7 +241,7 @@ impl Stream {
                 return self.refused(core, id, response.cancel_reason());
             }
             if let Some(Delivery { key, from, watchers }) = core.watches.tells(id, revision, false) {
-                watchers.into_iter().for_each(|w| w.tell(Notice::Covered { key: key.clone(), from }));
+                watchers.into_iter().for_each(|w| w.tell(&Notice::Covered { key: key.clone(), from }));
             }
             return Ok(());
         }
@@ -250,13 +252,14 @@ impl Stream {
             return Err(format!("etcd cancelled a watch: {}", response.cancel_reason()));
         }
         let Some(id) = self.ids.ours(response.watch_id()) else { return Ok(()) };
-        for event in response.events() {
-            let Some(at) = event.kv().map(|kv| kv.mod_revision()) else { continue };
-            let deletion = event.event_type() == EventType::Delete;
-            if let Some(Delivery { key, watchers, .. }) = core.watches.tells(id, at, deletion) {
-                let notice = if deletion { Notice::Deleted { key, at } } else { Notice::Written };
-                watchers.into_iter().for_each(|w| w.tell(notice.clone()));
-            }
+        let deletions = response.events().iter().filter(|event| event.event_type() == EventType::Delete);
+        let deleted: Vec<_> = deletions.filter_map(Event::kv).map(|kv| (kv.key().into(), kv.mod_revision())).collect();
+        let last = deleted.last().map(|(_, at)| *at);
+        if !response.events().is_empty()
+            && let Some(Delivery { watchers, .. }) = core.watches.tells(id, last.unwrap_or(revision), last.is_some())
+        {
+            let notice = Notice::Changed { deleted };
+            watchers.into_iter().for_each(|watcher| watcher.tell(&notice));
         }
         Ok(())
     }
@@ -284,8 +287,8 @@ impl Stream {
         ids.remove(&id);
         let watchers = watches.remove(&key).map_or_else(Vec::new, |watch| watch.watchers);
         drop(state);
-        let reason: Arc<str> = reason.into();
-        watchers.into_iter().for_each(|watcher| watcher.tell(Notice::Denied { reason: reason.clone() }));
+        let notice = Notice::Denied { key, reason: reason.into() };
+        watchers.into_iter().for_each(|watcher| watcher.tell(&notice));
         Ok(())
     }
 

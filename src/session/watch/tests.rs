@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::{Coverage, LINGER, Notice, Sending, Watcher, Watches};
+use super::{Coverage, LINGER, Notice, Scope, Sending, Watcher, Watches};
 use crate::name::Key;
 
 struct Deaf;
 
 impl Watcher for Deaf {
-    fn tell(self: Arc<Self>, _: Notice) {}
+    fn tell(self: Arc<Self>, _: &Notice) {}
 }
 
 /// Requests a watch, which starts at revision 10.
 fn standing(watches: &Watches, key: &Key, watcher: &Arc<dyn Watcher>) -> i64 {
-    assert!(watches.watch(key, None, watcher.clone()).is_none());
+    assert!(watches.watch(key, Scope::Key, None, watcher.clone()).is_none());
     let Some(Sending::Create { id, .. }) = watches.next_request(Instant::now()) else { panic!("it is asked for") };
     watches.tells(id, 10, false).expect("it is needed");
     id
@@ -28,8 +28,20 @@ fn who_comes_again_hears_of_the_last_deletion() {
     watches.tells(id, 12, true);
     watches.unwatch(&key, &watcher);
     assert!(watches.tells(id, 15, true).expect("it lingers").watchers.is_empty());
-    let told = watches.watch(&key, None, watcher.clone());
+    let told = watches.watch(&key, Scope::Key, None, watcher.clone());
     assert!(matches!(told, Some(Coverage { from: 10, deleted: Some(15) })), "{told:?}");
+}
+
+/// It could not tell which keys were deleted before.
+#[test]
+fn a_watch_of_a_prefix_covers_a_later_watcher_from_its_last_deletion_on() {
+    let (watches, key, watcher) = (Watches::default(), Key::from(*b"key"), Arc::new(Deaf) as Arc<dyn Watcher>);
+    watches.watch(&key, Scope::Deletions, None, watcher.clone());
+    let Some(Sending::Create { id, .. }) = watches.next_request(Instant::now()) else { panic!("it is asked for") };
+    watches.tells(id, 10, false);
+    watches.tells(id, 12, true);
+    let told = watches.watch(&key, Scope::Deletions, None, watcher);
+    assert!(matches!(told, Some(Coverage { from: 12, deleted: None })), "{told:?}");
 }
 
 /// Each event costs etcd and the client more than a new watch would.
@@ -52,7 +64,7 @@ fn a_watch_that_broke_has_told_nothing() {
     let id = standing(&watches, &key, &watcher);
     watches.tells(id, 12, true);
     watches.broken();
-    assert!(watches.watch(&key, None, watcher.clone()).is_none());
+    assert!(watches.watch(&key, Scope::Key, None, watcher.clone()).is_none());
 }
 
 /// The stream sleeps until then. Had it no time to wake up at, the watch would stay until etcd says something.
@@ -64,8 +76,7 @@ fn a_watch_that_nobody_needs_is_closed_now_or_at_a_known_time() {
     watches.unwatch(&key, &watcher);
     // However long it takes to get from the one question to the other.
     assert!(watches.next_request(begun).is_none());
-    let (_, due) = watches.aged(begun);
-    let due = due.expect("it lingers");
+    let due = watches.next_tidy(begun).expect("it lingers");
     assert!(due >= begun + LINGER);
     assert!(matches!(watches.next_request(due), Some(Sending::Cancel(closed)) if closed == id));
 }

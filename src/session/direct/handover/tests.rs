@@ -6,8 +6,8 @@ use super::*;
 struct Place(mpsc::Sender<Notice>);
 
 impl Watcher for Place {
-    fn tell(self: Arc<Self>, notice: Notice) {
-        let _ = self.0.send(notice);
+    fn tell(self: Arc<Self>, notice: &Notice) {
+        let _ = self.0.send(notice.clone());
     }
 }
 
@@ -38,12 +38,12 @@ fn ask(
     let (sender, notices) = mpsc::channel();
     let place = Arc::new(Place(sender));
     let me: Weak<Place> = Arc::downgrade(&place);
-    let asked = Asked { key: &key(), created: 5, lease: 1, address: holder.address(), hash: sealed.hash() };
+    let asked = Asked { key: &key(), created: 5, address: holder.address(), hash: sealed.hash() };
     (exchange.ask(7, &asked, me), place, notices)
 }
 
 fn is_receipt(notice: &Notice) -> bool {
-    matches!(notice, Notice::Handed { created: 5, exclusive: true, .. })
+    matches!(notice, Notice::Receipt { created: 5, .. })
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn whoever_asks_before_the_release_or_shortly_after_gets_the_receipt() {
     let (sender, notices) = mpsc::channel();
     let place = Arc::new(Place(sender));
     let me: Weak<Place> = Arc::downgrade(&place);
-    let asked = Asked { key: &key(), created: 5, lease: 1, address: holder.address(), hash };
+    let asked = Asked { key: &key(), created: 5, address: holder.address(), hash };
     let _question = late.ask(7, &asked, me);
     receive(&holder);
     receive(&late);

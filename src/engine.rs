@@ -1,0 +1,195 @@
+//! All places of a session in all queues, as one state machine without I/O, clock or random numbers.
+//!
+//! Read it in the order in which things happen:
+//!
+//! | file | question |
+//! |---|---|
+//! | [`rule`] | Whom does each kind of lock wait for? |
+//! | [`messages`] | What goes in, and what comes out? |
+//! | [`queue`] | What does a session keep for one name? |
+//! | `queue/enter.rs` | How does a place get its key? A free lock is granted here. |
+//! | `queue/learn.rs`, [`line`](mod@line) | What do replies and events prove? |
+//! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
+//! | `queue/leave.rs` | How is a key deleted for good? |
+//! | [`wire`], [`value`] | What does etcd get to see? |
+
+#[cfg(all(test, feature = "fake"))]
+mod cases;
+mod line;
+pub(crate) mod messages;
+mod queue;
+pub(crate) mod rule;
+#[cfg(all(test, feature = "fake"))]
+mod sim;
+pub(crate) mod value;
+pub(crate) mod wire;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::{replace, take};
+use std::sync::Arc;
+
+use self::line::Absence;
+use self::messages::{HandOver, Output, PlaceId, Reply, Request, Terms, Wish};
+use self::queue::{Common, Queue};
+use crate::name::{Key, Numbers, Revision};
+
+/// The places under one lease. A session that loses its lease [ends](Self::end) its engine, and begins another.
+///
+/// The owner repeats three steps:
+///
+/// 1. It reports what has happened, in any order:
+///    - callers: [`acquire`](Self::acquire), [`release`](Self::release), [`hurry`](Self::hurry),
+///      [`missing`](Self::missing);
+///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
+///      [`pass_turn`](Self::pass_turn) before;
+///    - the watch stream: [`watching`](Self::watching), [`deleted`](Self::deleted), [`denied`](Self::denied),
+///      [`interrupted`](Self::interrupted);
+///    - other sessions: [`receipt`](Self::receipt);
+///    - time: [`sweep`](Self::sweep), at a fixed interval while the engine [needs it](Self::needs_sweep).
+/// 2. It calls [`settle`](Self::settle), which draws the conclusions.
+/// 3. It does what `settle` returns, in that order.
+pub(crate) struct Engine {
+    common: Common,
+    /// By their prefixes, as in the fields below.
+    queues: BTreeMap<Key, Queue>,
+    /// Queues that have heard something since the last `settle`.
+    changed: Vec<Key>,
+    /// Queues that wait for a turn to send a request.
+    stalled: VecDeque<Key>,
+    /// Queues for which time matters.
+    unswept: BTreeSet<Key>,
+}
+
+impl Engine {
+    pub(crate) fn new(terms: Terms, numbers: Arc<Numbers>) -> Self {
+        let (queues, changed, stalled, unswept) = Default::default();
+        Self { common: Common::new(terms, numbers), queues, changed, stalled, unswept }
+    }
+
+    /// Takes a new place. Once it has a key, `fill` returns the value for it, and a revision that etcd has reached.
+    pub(crate) fn acquire(&mut self, wish: &Wish, fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision)) -> (PlaceId, Key) {
+        let prefix = wish.name.prefix().as_bytes();
+        if !self.queues.contains_key(prefix) {
+            let queue = Queue::new(wish.name.clone(), &self.common.terms);
+            self.queues.insert(queue.prefix.clone(), queue);
+        }
+        self.report(prefix, |queue, common| queue.acquire(common, wish, fill)).expect("the queue exists")
+    }
+
+    /// Ends a hold or a wait, and deletes its key. Does nothing if the place has ended.
+    pub(crate) fn release(&mut self, place: PlaceId, key: &Key, hand_over: HandOver) {
+        self.report(key, |queue, common| queue.release(common, place, hand_over));
+    }
+
+    /// Sends a copy of the request of a place, because a member may hang. The first answer counts.
+    pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
+        self.report(key, |queue, common| queue.hurry(common, place));
+    }
+
+    /// A transaction of the holder has shown that its key is gone at the revision `at`, or has deleted it.
+    pub(crate) fn missing(&mut self, key: &Key, created: Revision, at: Revision) {
+        self.report(key, |queue, common| queue.gone(common, key, Absence { until: created, at }));
+    }
+
+    /// A request has failed, and that will be reported after a delay. Another one can be sent meanwhile.
+    pub(crate) fn pass_turn(&mut self, request: &Request) {
+        if request.terms.lease == self.common.terms.lease {
+            self.report(request.name.prefix().as_bytes(), |queue, common| queue.pass_turn(common, request.id));
+        }
+    }
+
+    pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
+        if request.terms.lease == self.common.terms.lease {
+            self.report(request.name.prefix().as_bytes(), |queue, common| queue.replied(common, request.id, reply));
+        }
+    }
+
+    /// A watch has begun: it reports every deletion after the revision `from`.
+    pub(crate) fn watching(&mut self, key: &Key, from: Revision) {
+        self.report(key, |queue, _| queue.watching(key, from));
+    }
+
+    /// A key was deleted at the revision `at`. A newer key of this name may exist by now.
+    pub(crate) fn deleted(&mut self, key: &Key, at: Revision) {
+        self.report(key, |queue, common| queue.gone(common, key, Absence { until: at - 1, at }));
+    }
+
+    /// etcd refuses a watch for good.
+    pub(crate) fn denied(&mut self, key: &Key, reason: &str) {
+        self.report(key, |queue, common| queue.denied(common, key, reason));
+    }
+
+    /// The watch stream has ended, or is open again. Each watch will begin anew.
+    pub(crate) fn interrupted(&mut self) {
+        self.queues.values_mut().for_each(|queue| queue.interrupted(&mut self.common));
+        self.changed.extend(self.queues.keys().cloned());
+    }
+
+    /// The holder of a key has proved that it has released.
+    pub(crate) fn receipt(&mut self, key: &Key, created: Revision) {
+        self.report(key, |queue, _| queue.receipt(key, created));
+    }
+
+    /// Takes a mod revision of the fence key into account, and returns the newest. Other keys of the session use the
+    /// same fence.
+    pub(crate) fn fence(&mut self, known: Revision) -> Revision {
+        self.common.fence = self.common.fence.max(known);
+        self.common.fence
+    }
+
+    pub(crate) fn needs_sweep(&self) -> bool {
+        !self.unswept.is_empty()
+    }
+
+    /// Watches the keys that are not young any more, repeats slow reads, and forgets the queues without places.
+    pub(crate) fn sweep(&mut self) {
+        for prefix in take(&mut self.unswept) {
+            if self.queues[&prefix].is_idle() {
+                self.queues.remove(&prefix);
+            }
+            self.report(&prefix, Queue::sweep);
+        }
+    }
+
+    /// Draws all conclusions from what was reported, and returns what to do.
+    pub(crate) fn settle(&mut self) -> Vec<Output> {
+        // These come first, so that a busy queue does not keep all turns.
+        while self.common.turns > 0
+            && let Some(prefix) = self.stalled.pop_front()
+        {
+            self.queues.entry(prefix.clone()).and_modify(|queue| queue.is_stalled = false);
+            self.settle_queue(prefix);
+        }
+        while let Some(prefix) = self.changed.pop() {
+            self.settle_queue(prefix);
+        }
+        take(&mut self.common.outputs)
+    }
+
+    /// The lease is lost, and every place with it. Returns the last things to do.
+    pub(crate) fn end(&mut self) -> Vec<Output> {
+        take(&mut self.queues).into_values().for_each(|queue| queue.lease_lost(&mut self.common));
+        take(&mut self.common.outputs)
+    }
+
+    fn settle_queue(&mut self, prefix: Key) {
+        let Some(queue) = self.queues.get_mut(&prefix) else { return };
+        queue.settle(&mut self.common);
+        if self.common.turns == 0 && !replace(&mut queue.is_stalled, true) {
+            self.stalled.push_back(prefix.clone());
+        }
+        if queue.needs_sweep() {
+            self.unswept.insert(prefix);
+        }
+    }
+
+    /// Passes a report to the queue in which `key` lies.
+    fn report<T>(&mut self, key: &[u8], report: impl FnOnce(&mut Queue, &mut Common) -> T) -> Option<T> {
+        let slash = key.iter().rposition(|byte| *byte == b'/')?;
+        let queue = self.queues.get_mut(&key[..=slash])?;
+        if self.changed.last() != Some(&queue.prefix) {
+            self.changed.push(queue.prefix.clone());
+        }
+        Some(report(queue, &mut self.common))
+    }
+}

@@ -1,0 +1,165 @@
+//! Single stories in the simulator's world, for what its promises do not see: what things cost, and how soon they
+//! happen. All promises are checked here, too.
+
+use super::messages::HandOver::{AfterDeletion, AtOnce};
+use super::messages::Patience::{Try, TryAfterList, Wait};
+use super::messages::{Failure, Op};
+use super::rule::Rule;
+use super::sim::event::Event::{self, *};
+use super::sim::plan::Plan;
+use super::sim::world::World;
+
+/// All tasks have queued in their order, and the first holds.
+fn queued(plan: Plan) -> World {
+    let mut world = World::new(plan);
+    for t in 0..world.tasks.len() {
+        play(&mut world, &[Acquire(t, Wait)]);
+        world.calm_down();
+    }
+    world
+}
+
+fn play(world: &mut World, events: &[Event]) {
+    for event in events {
+        world.apply(*event).unwrap_or_else(|| panic!("{event:?} cannot happen"));
+    }
+}
+
+fn keys(world: &World) -> usize {
+    world.etcd.store.live.keys().filter(|key| key.starts_with(b"q/")).count()
+}
+
+#[test]
+fn a_hand_off_between_sessions_costs_its_deletion_and_one_read_at_most() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 8], 8));
+    for t in 0..7 {
+        play(&mut world, &[Release(t, AtOnce)]);
+        assert!(world.calm_down() <= 2 && world.holds(t + 1));
+    }
+}
+
+#[test]
+fn places_of_one_session_hand_over_without_etcd_and_share_their_deletions() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 20], 1));
+    play(&mut world, &[Release(0, AtOnce)]);
+    world.calm_down();
+    for t in 1..20 {
+        assert!(world.holds(t));
+        play(&mut world, &[Release(t, AtOnce)]);
+    }
+    assert_eq!((world.calm_down(), keys(&world)), (3, 0));
+}
+
+#[test]
+fn a_receipt_grants_without_etcd() {
+    let mut world = queued(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX; 8], 8) });
+    for t in 1..8 {
+        play(&mut world, &[Release(t - 1, AtOnce), Receipt(t)]);
+        assert!(world.holds(t));
+    }
+}
+
+#[test]
+fn a_receipt_for_an_earlier_use_of_a_key_does_not_count() {
+    let mut world = queued(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX; 2], 2) });
+    let holder = world.etcd.store.live.values().next().unwrap().clone();
+    world.report(1, |engine| engine.receipt(&holder.key, holder.created - 1));
+    assert!(world.calm_down() == 0 && !world.holds(1));
+}
+
+/// Otherwise their keys would fill one list after the other.
+#[test]
+fn keys_that_were_handed_over_do_not_use_up_a_list() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 9], 1));
+    play(&mut world, &[Release(0, AtOnce)]);
+    world.calm_down();
+    (1..7).for_each(|t| play(&mut world, &[Release(t, AtOnce)]));
+    play(&mut world, &[Break(0), Mend(0)]);
+    let list = world.packets.iter().position(|packet| matches!(packet.request.op, Op::List { .. })).unwrap();
+    play(&mut world, &[Advance(list), Advance(list), Release(7, AtOnce)]);
+    assert!(world.holds(8));
+}
+
+#[test]
+fn a_key_is_deleted_while_there_is_no_space_for_the_fence() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Acquire(0, Wait), Delay(0), Advance(0), Advance(0)]);
+    play(&mut world, &[Fill, Release(0, AtOnce), Advance(0), Advance(0)]);
+    assert_eq!(keys(&world), 0);
+    world.replay(&[]);
+}
+
+/// etcd's `--max-txn-ops` may be lower than usual.
+#[test]
+fn a_batch_that_is_refused_is_split() {
+    let mut world = queued(Plan::calm(&[Rule::READ; 10], 1));
+    (0..10).for_each(|t| play(&mut world, &[Release(t, AfterDeletion)]));
+    play(&mut world, &[Advance(0), Advance(0), Fail(1, Failure::Never)]);
+    assert!(matches!(&world.packets[1].request.op, Op::Leave { keys, .. } if keys.len() == 4));
+}
+
+#[test]
+fn a_try_ends_although_the_queue_changes_before_each_of_its_requests() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Acquire(0, TryAfterList)]);
+    for _ in 0..10 {
+        world.apply(PutOdd(0, 6));
+        world.apply(Advance(0));
+        world.apply(Advance(0));
+    }
+    assert!(world.holds(0));
+}
+
+/// The fence moves whenever a place leaves that has sent a copy. So a copy with the old one would rarely help.
+#[test]
+fn a_copy_of_a_request_has_the_newest_fence() {
+    let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
+    play(&mut world, &[Acquire(0, Try), MoveFence(0), Acquire(1, Try), Advance(1), Advance(1)]);
+    play(&mut world, &[Hurry(0), Advance(2), Advance(2)]);
+    assert!(world.holds(0));
+}
+
+/// Its session takes it for the present one, and no list reaches back to it.
+#[test]
+fn an_earlier_key_that_a_rewind_brings_back_is_not_left_behind() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 6], 6));
+    play(&mut world, &[Save, Release(0, AtOnce)]);
+    world.calm_down();
+    play(&mut world, &[Acquire(0, Wait)]);
+    world.calm_down();
+    world.replay(&[RestoreAhead, Mend(0), Mend(0), Mend(0)]);
+}
+
+/// In a list without values, etcd 3.7 does not say that the key before the candidate is on its own lease.
+#[test]
+fn the_end_of_its_own_lease_lets_no_candidate_lead() {
+    let mut world = World::new(Plan { hides_leases: true, ..Plan::calm(&[Rule::ELECTION], 1) });
+    play(&mut world, &[PutOdd(0, 4), Acquire(0, Wait)]);
+    world.calm_down();
+    play(&mut world, &[Revoke(0), Watch(0, 0, 0)]);
+    assert!(!world.holds(0));
+}
+
+#[test]
+fn deletions_that_hang_keep_no_other_key_waiting() {
+    let mut world = queued(Plan::calm(&[Rule::READ; 3], 1));
+    play(&mut world, &[Release(0, AtOnce), Release(1, AtOnce), Release(2, AtOnce), Sweep(0), Advance(2)]);
+    assert_eq!(keys(&world), 2);
+}
+
+#[test]
+fn a_read_that_hangs_is_sent_again() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
+    play(&mut world, &[Break(1), Release(0, AtOnce), Advance(0), Advance(0), Mend(1)]);
+    play(&mut world, &[Sweep(1); 6]);
+    play(&mut world, &[Advance(1), Advance(1)]);
+    assert!(world.holds(1));
+}
+
+/// The event of a deletion mostly comes before its reply. A read of all own keys each time would be quadratic.
+#[test]
+fn a_hand_off_between_candidates_of_one_session_needs_no_read() {
+    let mut world = queued(Plan::calm(&[Rule::ELECTION; 3], 1));
+    play(&mut world, &[Release(0, AtOnce), Advance(0), Watch(0, 0, 0), Advance(0)]);
+    assert!(world.holds(1) && world.packets.is_empty());
+}

@@ -1,0 +1,232 @@
+//! What the engine hears and says: plain data.
+
+use std::sync::Arc;
+
+use super::rule::{Lane, Rule, Stated};
+use super::value::Seal;
+use crate::error::{Error, Loss};
+use crate::name::{Key, Name, Revision};
+
+/// An engine uses no id twice. It does use keys again.
+pub(crate) type PlaceId = u64;
+pub(crate) type RequestId = u64;
+
+/// The limit of a list that has none.
+pub(crate) const ALL: usize = usize::MAX;
+
+/// What is fixed for the life of an engine.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    pub(crate) lease: i64,
+    /// Rewriting this key makes etcd reject every [`Op::Enter`] that is still on its way.
+    pub(crate) fence_key: String,
+    pub(crate) fence_value: Arc<str>,
+    /// The session uses direct hand-over.
+    pub(crate) is_direct: bool,
+    pub(crate) limits: Limits,
+}
+
+/// The simulator makes them small, so that its short queues are like long ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// How many keys a request lists while it creates one. All other writes to etcd wait meanwhile.
+    pub(crate) list: usize,
+    /// How many keys a request deletes. etcd allows 128 operations.
+    pub(crate) batch: usize,
+    /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
+    pub(crate) turns: usize,
+}
+
+impl Limits {
+    pub(crate) const USUAL: Self = Self { list: 48, batch: 100, turns: 64 };
+}
+
+/// What a caller asks for.
+#[derive(Clone, Debug)]
+pub(crate) struct Wish {
+    pub(crate) name: Arc<Name>,
+    pub(crate) rule: Rule,
+    pub(crate) patience: Patience,
+    pub(crate) value: Arc<[u8]>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    Wait,
+    Try,
+    /// A try of a lock that is probably held. A list is cheaper for etcd than a transaction that fails.
+    TryAfterList,
+}
+
+/// When the next place may hold after a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HandOver {
+    AtOnce,
+    /// A late write of the holder can still succeed, until its key is deleted.
+    AfterDeletion,
+}
+
+/// What the owner of the engine has to do.
+#[derive(Debug)]
+pub(crate) enum Output {
+    Send(Arc<Request>),
+    /// Report the deletions of another session's key, from now on.
+    Watch(Key),
+    /// Report the deletions of all keys with this prefix: from now on, or after a revision.
+    WatchOwn(Key, Option<Revision>),
+    Unwatch(Key),
+    /// Ask the owner of the key with this create revision for its receipt.
+    Ask(Key, Revision, Arc<Seal>),
+    /// Nobody waits for that receipt any more.
+    Unask(Key),
+    Tell(PlaceId, News),
+    /// A reply has shown that the lease is lost.
+    EndLease(Loss),
+}
+
+/// What happens to a place, in the usual order.
+#[derive(Debug)]
+pub(crate) enum News {
+    /// Its key exists. If it waits, so many keys are known to be before it.
+    Entered {
+        created: Revision,
+        ahead: Option<usize>,
+    },
+    /// It may share the queue with those who were there.
+    Queued,
+    /// The lock is not free.
+    Behind,
+    /// It waits for the key with this create revision, which may have no lease.
+    Stray(Key, Revision),
+    /// It holds. If it had to wait, this names what has ended the wait.
+    Granted(Option<&'static str>),
+    /// Its key was not seen since the watch stream was interrupted. `Granted` or `Ended` follows.
+    Doubted,
+    /// Why it is about to be refused.
+    Error(Error),
+    /// It may prove its release to other sessions.
+    Gave,
+    Ended(End),
+    /// etcd has answered the deletion of its key.
+    Left(Deletion),
+    /// Nothing more will happen.
+    Forgotten,
+}
+
+/// Why a place neither waits nor holds any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// Its caller has released it, or has given up.
+    Released,
+    /// A try has met somebody.
+    NotFree,
+    /// etcd refuses it, or another kind of lock uses the name.
+    Refused,
+    /// Somebody else has deleted its key.
+    KeyGone,
+    LeaseLost,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deletion {
+    Confirmed,
+    /// Somebody else had deleted the key before.
+    NoKey,
+}
+
+/// One call of etcd. Sending it twice does no harm.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) id: RequestId,
+    pub(crate) terms: Arc<Terms>,
+    pub(crate) name: Arc<Name>,
+    /// The first place that needs it, with its rule, and how many of its requests have failed in a row.
+    pub(crate) place: PlaceId,
+    pub(crate) rule: Rule,
+    pub(crate) failures: u32,
+    pub(crate) op: Op,
+}
+
+/// Lists have the keys that the rule of the request waits for.
+#[derive(Clone, Debug)]
+pub(crate) enum Op {
+    /// Creates the key if it does not exist and the fence has this revision.
+    Enter { key: Key, value: Arc<[u8]>, fence: Revision, way: Way },
+    /// Lists before a try, in key order.
+    Peek { limit: usize },
+    /// Writes the fence key, which somebody has deleted.
+    Fence,
+    /// Lists the whole queue, to find out which kind of lock came first.
+    Vet,
+    /// Lists the newest keys that were created up to `until`.
+    List { until: Revision, limit: usize },
+    /// Lists the session's own keys in a lane.
+    Check(Lane),
+    /// Deletes keys, and rewrites the fence if asked to.
+    Leave { keys: Vec<Key>, fence: bool },
+}
+
+/// How a place enters.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Way {
+    Blind,
+    /// It also lists up to so many keys, in key order.
+    Listing(usize),
+    /// Only if no key that it would wait for is newer than this revision. Otherwise it lists.
+    IfNoneAfter(Revision),
+}
+
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// The key exists at the revision `at`. This request has created it, or an earlier one.
+    Entered {
+        created: Revision,
+        at: Revision,
+        listing: Option<Listing>,
+    },
+    /// Nothing was written: the fence has this other revision, or is missing.
+    Fenced(Option<Revision>),
+    /// The reply to a read, and to a try that has written nothing.
+    Listed(Listing),
+    /// The reply to `Fence` and `Leave`. It says of each key whether it existed.
+    Written {
+        at: Revision,
+        existed: Vec<bool>,
+    },
+    Failed(Failure),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// The request had no effect, and may succeed later.
+    Again,
+    /// The request may take effect, at any time.
+    Unknown,
+    /// The database is full. etcd may refuse what it has just done (etcd #16659).
+    Full,
+    NoLease,
+    Never,
+}
+
+/// Keys as they were at the revision `at`.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    pub(crate) at: Revision,
+    /// Only direct children: the name `a/b` has a queue of its own.
+    pub(crate) keys: Vec<Listed>,
+    /// If the limit has cut the list off: the create revision of the last key that etcd sent.
+    pub(crate) cut: Option<Revision>,
+    /// How many keys the range has.
+    pub(crate) length: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Listed {
+    pub(crate) key: Key,
+    pub(crate) created: Revision,
+    /// 0 if it has none, or if the list does not tell.
+    pub(crate) lease: i64,
+    pub(crate) stated: Option<Stated>,
+    /// Only if both sessions use direct hand-over.
+    pub(crate) seal: Option<Arc<Seal>>,
+}

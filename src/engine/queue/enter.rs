@@ -1,0 +1,205 @@
+//! How a place gets its key.
+//!
+//! 1. One request creates the key and lists the older ones. If these leave room, the place holds at once.
+//! 2. A try never waits. It creates its key only on the condition that nobody has come since it saw room. If others
+//!    come every time, it enters like everybody else, and leaves if there is no room.
+//! 3. The oldest key that states its kind decides which kinds may use the name. Younger ones prove nothing, because
+//!    whoever is turned away has a key for a moment, too.
+
+use std::sync::Arc;
+
+use super::{Common, Place, Queue, Stage, Step, TRIES};
+use crate::engine::line::Span;
+use crate::engine::messages::{
+    ALL, End, Failure, Listed, Listing, News, Op, Output, Patience, PlaceId, Reply, Request, Way, Wish,
+};
+use crate::error::Loss;
+use crate::name::{Key, Revision};
+
+impl Queue {
+    pub(in crate::engine) fn acquire(
+        &mut self,
+        common: &mut Common,
+        &Wish { rule, patience, .. }: &Wish,
+        fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision),
+    ) -> (PlaceId, Key) {
+        let (id, number) = (common.next_id(), common.numbers.take());
+        let key = self.name.key(rule.lane().prefix(), common.terms.lease, number);
+        let (value, taken_at) = fill(&key);
+        common.numbers.name(number, &key, taken_at);
+        let (step, tries) = match patience {
+            Patience::Wait => (Step::Enter, None),
+            Patience::Try => (Step::Try(0), Some(TRIES)),
+            Patience::TryAfterList => (Step::Peek(rule.permits as usize + 1), Some(TRIES)),
+        };
+        let place = Place {
+            key: key.clone(),
+            number,
+            value,
+            rule,
+            taken_at,
+            stage: Stage::Enters,
+            step,
+            tries,
+            request: None,
+            failures: 0,
+            is_vetted: false,
+            may_exist: false,
+            may_reappear: false,
+            may_vanish: false,
+        };
+        self.places.insert(id, place);
+        self.owners.insert(key.clone(), id);
+        self.due.push_back(id);
+        (id, key)
+    }
+
+    pub(super) fn send_steps(&mut self, common: &mut Common) {
+        while common.turns > 0
+            && let Some(id) = self.due.pop_front()
+        {
+            let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
+            let enter =
+                |way| Op::Enter { key: place.key.clone(), value: place.value.clone(), fence: common.fence, way };
+            let limit = common.terms.limits.list.max(place.rule.permits as usize);
+            let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
+            let op = match place.step {
+                Step::Enter if place.tries.is_some() => enter(Way::Listing(ALL)),
+                // It has to wait for another place of the session in any case.
+                Step::Enter if self.first().is_some_and(is_alike) => enter(Way::Blind),
+                // A list that would be cut off is not worth its cost.
+                Step::Enter if self.facts.length > limit => enter(Way::Listing(1)),
+                Step::Enter => enter(Way::Listing(limit)),
+                Step::Try(known) => enter(Way::IfNoneAfter(known)),
+                Step::Peek(limit) => Op::Peek { limit },
+                Step::Fence => Op::Fence,
+                Step::Vet => Op::Vet,
+            };
+            self.place(id).request = Some(self.send(common, id, op));
+        }
+    }
+
+    pub(super) fn step_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
+        let (id, place) = (request.place, self.place(request.place));
+        place.request = None;
+        place.may_exist |= matches!(reply, Reply::Entered { .. } | Reply::Failed(Failure::Full));
+        if place.stage == Stage::Ended {
+            return self.leave(common, id);
+        }
+        match (reply, &request.op) {
+            (Reply::Entered { created, at, listing }, _) => self.entered(common, id, created, at, listing),
+            (Reply::Listed(listing), Op::Vet) => self.vetted(common, id, &listing),
+            (Reply::Listed(listing), _) => self.peeked(common, id, &listing),
+            (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
+            (Reply::Fenced(Some(found)), Op::Enter { fence, .. }) if found < *fence => {
+                common.outputs.push(Output::EndLease(Loss::Rewound));
+            }
+            (Reply::Fenced(Some(fence)) | Reply::Written { at: fence, .. }, _) => {
+                common.fence = common.fence.max(fence);
+                self.resume(common, id);
+            }
+            (Reply::Failed(Failure::Never), _) if place.stage == Stage::Holds => {}
+            (Reply::Failed(Failure::Never), _) => self.end(common, id, End::Refused),
+            (Reply::Failed(_), _) => self.due.push_front(id),
+        }
+    }
+
+    fn entered(&mut self, common: &mut Common, id: PlaceId, created: Revision, at: Revision, listing: Option<Listing>) {
+        let Place { ref key, number, rule, step, tries, .. } = self.places[&id];
+        let own =
+            Listed { key: key.clone(), created, lease: common.terms.lease, stated: Some(rule.stated()), seal: None };
+        let ahead = listing.as_ref().map_or(self.line.len().max(self.facts.length), |listing| listing.length);
+        if !self.saw(common, own, at) {
+            return self.end(common, id, End::KeyGone);
+        }
+        common.numbers.entered(number);
+        common.tell(id, News::Entered { created, ahead: tries.is_none().then_some(ahead) });
+        self.waits.young[0].push(id);
+        let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
+        if matches!(step, Step::Try(_)) || listing.as_ref().is_some_and(shows_room) {
+            self.advance(id, Stage::Holds);
+            common.tell(id, News::Granted(None));
+        } else if tries.is_some() {
+            self.end(common, id, End::NotFree);
+        } else {
+            self.advance(id, Stage::Waits(created));
+            if !self.vet(id, listing.as_ref().map_or(&[], |listing| &listing.keys)) {
+                self.resume(common, id);
+            }
+        }
+        let Some(listing) = listing else { return };
+        self.facts.length = listing.length;
+        // In key order, a list that was cut off does not say who is next.
+        if listing.cut.is_none() {
+            self.learn(common, rule, listing, Span { since: 0, until: at });
+        }
+    }
+
+    /// Decides on a try, from the keys that it would have to wait for.
+    fn peeked(&mut self, common: &mut Common, id: PlaceId, listing: &Listing) {
+        if self.vet(id, &listing.keys) {
+            return;
+        }
+        if !self.has_room(id, listing, Revision::MAX) {
+            return self.end(common, id, End::NotFree);
+        }
+        let step = match &mut self.place(id).tries {
+            _ if listing.cut.is_some() => Step::Peek(ALL),
+            Some(left @ 1..) => {
+                *left -= 1;
+                Step::Try(listing.at)
+            }
+            _ => Step::Enter,
+        };
+        self.take_step(id, step);
+    }
+
+    /// Returns whether the keys of a list that are older than `created` leave room for a place.
+    fn has_room(&self, id: PlaceId, listing: &Listing, created: Revision) -> bool {
+        let Place { key, rule, .. } = &self.places[&id];
+        let older = listing.keys.iter().filter(|listed| listed.created < created && listed.key != *key);
+        rule.has_room(older.map(|listed| rule.weigh(listed.stated)).fold(0, u32::saturating_add))
+    }
+
+    /// Asks once which kind of lock came first, if a place meets another kind. Returns whether it asks.
+    pub(super) fn vet(&mut self, id: PlaceId, met: &[Listed]) -> bool {
+        let place = self.place(id);
+        let asks = !place.is_vetted && met.iter().any(|listed| place.rule.mismatch(listed.stated).is_some());
+        if asks {
+            place.is_vetted = true;
+            self.waits.untold.retain(|other| *other != id);
+            self.take_step(id, Step::Vet);
+        }
+        asks
+    }
+
+    fn vetted(&mut self, common: &mut Common, id: PlaceId, listing: &Listing) {
+        let Place { rule, stage, .. } = self.places[&id];
+        let oldest = listing.keys.iter().filter(|listed| listed.stated.is_some()).min_by_key(|listed| listed.created);
+        match oldest.and_then(|oldest| rule.mismatch(oldest.stated)) {
+            Some(error) if stage != Stage::Holds => {
+                common.tell(id, News::Error(error));
+                self.end(common, id, End::Refused);
+            }
+            _ => self.resume(common, id),
+        }
+    }
+
+    /// Lets a place go on when neither the fence nor another kind of lock is in its way.
+    fn resume(&mut self, common: &mut Common, id: PlaceId) {
+        match self.places[&id] {
+            Place { stage: Stage::Enters, tries: Some(1..), .. } => self.take_step(id, Step::Try(0)),
+            Place { stage: Stage::Enters, .. } => self.take_step(id, Step::Enter),
+            Place { stage: Stage::Waits(_), .. } => {
+                self.waits.untold.push(id);
+                common.tell(id, News::Queued);
+            }
+            Place { stage: Stage::Holds | Stage::Ended, .. } => {}
+        }
+    }
+
+    fn take_step(&mut self, id: PlaceId, step: Step) {
+        self.place(id).step = step;
+        self.due.push_front(id);
+    }
+}

@@ -1,0 +1,173 @@
+//! What lists, events and receipts prove. They come in any order, so each fact has its revision.
+//!
+//! 1. A deletion counts only for a key that was created before it.
+//! 2. A list proves a deletion only for keys that it would have shown, and that were not seen later.
+//! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
+
+use super::{Common, Facts, Place, Queue, Stage, Step, TRIES};
+use crate::engine::line::{Absence, Span};
+use crate::engine::messages::{End, Failure, Listed, Listing, News, Op, Output, Reply, Request};
+use crate::engine::rule::Rule;
+use crate::error::{Error, Loss, code};
+use crate::name::{Key, Revision};
+
+impl Queue {
+    pub(super) fn read_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
+        self.waits.read = None;
+        match (reply, &request.op) {
+            (Reply::Listed(listing), &Op::List { until, .. }) => {
+                // Of the oldest revision in a list that was cut off, there may be more keys.
+                let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
+                self.facts.length = listing.length;
+                self.waits.open_lists += 1;
+                self.learn(common, request.rule, listing, span);
+            }
+            (Reply::Listed(Listing { at, keys, .. }), &Op::Check(lane)) => {
+                for listed in keys {
+                    // This list has no values.
+                    let Some(id) = self.owners.get(&listed.key) else { continue };
+                    let (lease, stated) = (common.terms.lease, Some(self.places[id].rule.stated()));
+                    self.saw(common, Listed { lease, stated, ..listed }, at);
+                }
+                for (key, created) in self.line.unseen(lane, Span { since: 0, until: at }, at) {
+                    if self.owners.contains_key(&key) {
+                        self.gone(common, &key, Absence { until: created, at });
+                    }
+                }
+                self.waits.unwatched[lane as usize].iter_mut().for_each(|since| *since = at);
+                self.listed_at(at);
+            }
+            (Reply::Failed(Failure::Never), _) => match self.first() {
+                Some((_, first)) if first == request.place => self.end(common, first, End::Refused),
+                Some(_) => {}
+                None => self.trust_lease(common),
+            },
+            // It is sent again if it is still needed.
+            _ => {}
+        }
+    }
+
+    /// Takes over a list that has all keys of a span that a rule waits for.
+    pub(super) fn learn(&mut self, common: &mut Common, rule: Rule, Listing { at, keys, .. }: Listing, span: Span) {
+        for listed in keys {
+            self.saw(common, listed, at);
+        }
+        for &lane in rule.waits_for() {
+            for (key, created) in self.line.unseen(lane, span, at) {
+                self.gone(common, &key, Absence { until: created, at });
+            }
+            self.line.complete(lane, span, |key| self.owners.contains_key(key));
+        }
+        self.listed_at(at);
+    }
+
+    fn listed_at(&mut self, at: Revision) {
+        self.facts =
+            Facts { as_of: self.facts.as_of.max(at), has_new_receipt: false, cause: Some("list"), ..self.facts };
+    }
+
+    /// Notes that a key existed at a revision. Returns `false` if it is known to be gone.
+    pub(super) fn saw(&mut self, common: &mut Common, listed: Listed, at: Revision) -> bool {
+        let key = &listed.key;
+        if self.line.created(key).is_some_and(|known| known < listed.created) {
+            self.gone(common, key, Absence { until: listed.created - 1, at: listed.created });
+        }
+        if let Some(&id) = self.owners.get(key) {
+            let Place { taken_at, stage, .. } = self.places[&id];
+            let doubted = self.line.created(key).filter(|_| self.line.seen(key) == 0);
+            if listed.created <= taken_at || Some(listed.created) < doubted {
+                // An earlier key of this name. Only an old reply can show it, or another history.
+                if at >= taken_at {
+                    common.outputs.push(Output::EndLease(Loss::Rewound));
+                }
+                return false;
+            }
+            self.facts.alive = self.facts.alive.max(at);
+            if stage == Stage::Holds && doubted.is_some() {
+                common.tell(id, News::Granted(None));
+            }
+        }
+        let lease = listed.lease;
+        self.line.saw(listed, at).map_err(|at| self.made_room(common, lease, at)).is_ok()
+    }
+
+    /// A key with this lease was gone at this revision.
+    fn made_room(&mut self, common: &Common, lease: i64, at: Revision) {
+        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some("event"));
+        if [0, common.terms.lease].contains(&lease) {
+            self.facts.alarm = self.facts.alarm.max(at);
+        }
+    }
+
+    pub(in crate::engine) fn gone(&mut self, common: &mut Common, key: &Key, absence: Absence) {
+        if let Some(&last_sent) = self.requests.keys().next_back() {
+            self.line.remember(key, absence, last_sent);
+        }
+        let was_given = self.line.is_given(key);
+        let Some(listed) = self.line.remove(key, absence.until) else { return };
+        if was_given {
+            return self.facts.given = self.facts.given.max(absence.at);
+        }
+        self.made_room(common, listed.lease, absence.at);
+        if let Some(&id) = self.owners.get(key)
+            && let place = self.place(id)
+            && matches!(place.stage, Stage::Waits(_) | Stage::Holds)
+        {
+            // It leaves like any other place: a rewind may have brought back an earlier key of its name.
+            place.may_vanish = true;
+            self.end(common, id, End::KeyGone);
+        }
+    }
+
+    pub(in crate::engine) fn receipt(&mut self, key: &Key, created: Revision) {
+        if self.line.created(key) == Some(created) {
+            let released = self.facts.released.max(created);
+            self.facts = Facts { released, has_new_receipt: true, cause: Some("receipt"), ..self.facts };
+        }
+    }
+
+    pub(in crate::engine) fn watching(&mut self, key: &Key, from: Revision) {
+        if let Some(watch) = self.waits.watches.get_mut(key) {
+            *watch = Some(from);
+        }
+    }
+
+    /// Nobody can wait without a watch.
+    pub(in crate::engine) fn denied(&mut self, common: &mut Common, key: &Key, reason: &str) {
+        if self.waits.watches.remove(key).is_some() {
+            while let Some((_, id)) = self.first() {
+                common.tell(id, News::Error(Error::told(code::PERMISSION_DENIED, reason)));
+                self.end(common, id, End::Refused);
+            }
+            self.trust_lease(common);
+        }
+    }
+
+    /// The session may not read its keys. Holds go on, and learn of their end only from the lease.
+    fn trust_lease(&mut self, common: &mut Common) {
+        self.waits.unwatched = [None; 2];
+        let holders = self.places.iter().filter(|(_, place)| place.stage == Stage::Holds);
+        holders.for_each(|(id, _)| common.tell(*id, News::Granted(None)));
+    }
+
+    pub(in crate::engine) fn interrupted(&mut self, common: &mut Common) {
+        while let Some(&id) = self.requests.keys().next_back() {
+            self.conclude(common, id, Reply::Failed(Failure::Unknown));
+        }
+        self.line.forget(|key| self.owners.contains_key(key));
+        self.facts = Facts::default();
+        self.waits.watches.values_mut().for_each(|from| *from = None);
+        self.ask(common, None);
+        for (id, place) in &mut self.places {
+            match (place.stage, place.tries) {
+                // The room that a try has seen is no condition that it can rely on any more.
+                (Stage::Enters, Some(..TRIES)) => (place.tries, place.step) = (Some(0), Step::Enter),
+                (Stage::Waits(_) | Stage::Holds, _) => self.waits.unwatched[place.rule.lane() as usize] = Some(0),
+                _ => {}
+            }
+            if place.stage == Stage::Holds {
+                common.tell(*id, News::Doubted);
+            }
+        }
+    }
+}

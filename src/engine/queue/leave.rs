@@ -1,0 +1,123 @@
+//! The one way out of a queue: for a release, a caller who gives up, a try that fails and a place that is refused.
+//!
+//! 1. A place waits for the reply to its last request before it leaves. The reply tells whether there is a key.
+//! 2. If a request that creates the key may still be on its way, the deletion also rewrites the fence. If etcd refuses
+//!    that, the key is deleted at once, and again with the fence later.
+//! 3. A key is used again only if no request that deletes it can be on its way.
+
+use std::mem::take;
+
+use super::{Common, Place, Queue, Stage};
+use crate::engine::line::Absence;
+use crate::engine::messages::{Deletion, End, Failure, HandOver, News, Op, PlaceId, Reply, Request};
+
+/// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
+const BATCHES: usize = 2;
+
+impl Queue {
+    pub(in crate::engine) fn release(&mut self, common: &mut Common, id: PlaceId, hand_over: HandOver) {
+        let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { return };
+        if place.stage == Stage::Holds && hand_over == HandOver::AtOnce && place.rule.hands_over() {
+            self.line.give(&place.key);
+            self.facts.cause = Some("memory");
+            if place.rule.gives_receipts() {
+                common.tell(id, News::Gave);
+            }
+        }
+        self.end(common, id, End::Released);
+    }
+
+    pub(super) fn end(&mut self, common: &mut Common, id: PlaceId, end: End) {
+        self.advance(id, Stage::Ended);
+        common.tell(id, News::Ended(end));
+        if self.places[&id].request.is_none() {
+            self.leave(common, id);
+        }
+    }
+
+    pub(super) fn leave(&mut self, common: &mut Common, id: PlaceId) {
+        self.place(id).failures = 0;
+        match &self.places[&id] {
+            Place { may_reappear: true, key, .. } => self.exits.fenced.push_back(key.clone()),
+            Place { may_exist: true, key, .. } => self.exits.plain.push_back(key.clone()),
+            _ => self.forget(common, id),
+        }
+    }
+
+    pub(super) fn send_deletions(&mut self, common: &mut Common) {
+        // etcd may allow fewer operations in a transaction than usual.
+        let size = self.exits.refused.map_or(common.terms.limits.batch, |refused| (refused / 2).max(1));
+        loop {
+            let (keys, fence) = if !self.exits.fenced.is_empty() {
+                (&mut self.exits.fenced, true)
+            } else if !self.exits.plain.is_empty() && self.exits.batches.len() < BATCHES {
+                (&mut self.exits.plain, false)
+            } else {
+                return;
+            };
+            let keys: Vec<_> = keys.drain(..size.min(keys.len())).collect();
+            let request = self.send(common, self.owners[&keys[0]], Op::Leave { keys, fence });
+            self.exits.batches.extend((!fence).then_some(request));
+        }
+    }
+
+    pub(super) fn deletion_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
+        let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
+        self.exits.batches.retain(|batch| *batch != request.id);
+        let Reply::Written { at, existed } = reply else {
+            if matches!(reply, Reply::Failed(Failure::Never)) && keys.len() > 1 {
+                self.exits.refused = Some(keys.len());
+            }
+            let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
+            if fence && is_refused {
+                // More than one request will delete these keys.
+                self.may_come_late(request);
+            }
+            let again = if fence && !is_refused { &mut self.exits.fenced } else { &mut self.exits.plain };
+            return keys.iter().rev().for_each(|key| again.push_front(key.clone()));
+        };
+        if fence {
+            common.fence = common.fence.max(at);
+        }
+        for (key, existed) in keys.iter().zip(existed) {
+            let id = self.owners[key];
+            let Place { may_reappear, may_vanish, .. } = self.places[&id];
+            if existed {
+                self.facts.alive = self.facts.alive.max(at);
+            }
+            self.gone(common, key, Absence { until: at, at });
+            common.tell(id, News::Left(if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey }));
+            if may_reappear && !fence {
+                self.exits.fenced.push_back(key.clone());
+            } else {
+                self.forget(common, id);
+            }
+        }
+    }
+
+    /// The key of the place does not exist, and no request can create it.
+    fn forget(&mut self, common: &mut Common, id: PlaceId) {
+        let Place { key, number, may_vanish, .. } = self.places.remove(&id).expect("a place is forgotten once");
+        self.owners.remove(&key);
+        if may_vanish {
+            common.numbers.retire(number)
+        } else {
+            common.numbers.give_back(number)
+        }
+        common.tell(id, News::Forgotten);
+    }
+
+    /// etcd deletes the keys with the lease. The next keys have another lease in their names, so no late request can
+    /// reach them.
+    pub(in crate::engine) fn lease_lost(mut self, common: &mut Common) {
+        for (id, place) in take(&mut self.places) {
+            if place.stage != Stage::Ended {
+                common.tell(id, News::Ended(End::LeaseLost));
+            }
+            common.numbers.give_back(place.number);
+            common.tell(id, News::Forgotten);
+        }
+        self.watch_only(common, &[]);
+        self.ask(common, None);
+    }
+}

@@ -1,0 +1,49 @@
+//! Calls of the model of etcd, in the messages that would go over the wire.
+
+use std::time::Duration;
+
+use etcd_client::proto::{PbLeaseGrantRequest, PbTxnOpRequest};
+use etcd_client::{DeleteResponse, GetResponse, TxnOp, TxnResponse};
+
+use crate::engine::messages::{Failure, Reply, Request};
+use crate::engine::wire::{Call, Response};
+use crate::name::Revision;
+use crate::testing::fake::model::Model;
+use crate::testing::fake::store::Span;
+
+pub(super) fn perform(etcd: &mut Model, request: &Request) -> Reply {
+    let op = match request.encode() {
+        Call::Get(key, options) => TxnOp::get(key, Some(options)),
+        Call::Delete(key) => TxnOp::delete(key, None),
+        Call::Txn(txn) => TxnOp::txn(txn),
+    };
+    let response = match op.into() {
+        PbTxnOpRequest::RequestRange(range) => etcd.range(&range).map(GetResponse).map(Response::Get),
+        PbTxnOpRequest::RequestDeleteRange(one) => etcd.delete(&one).map(DeleteResponse).map(Response::Delete),
+        PbTxnOpRequest::RequestTxn(txn) => etcd.txn(&txn).map(TxnResponse).map(Response::Txn),
+        PbTxnOpRequest::RequestPut(_) => unreachable!("no call is a put"),
+    };
+    match response {
+        Ok(response) => request.decode(&response).expect("the response is complete"),
+        Err(status) if status.message().contains("lease not found") => Reply::Failed(Failure::NoLease),
+        Err(status) => panic!("etcd refuses {request:?}: {status}"),
+    }
+}
+
+/// The lease never expires by itself.
+pub(super) fn grant(etcd: &mut Model, id: i64) {
+    etcd.grant(&PbLeaseGrantRequest { id, ttl: 60 }, Duration::ZERO).expect("the id is new");
+}
+
+/// Writes keys without values, in one revision.
+pub(super) fn put(etcd: &mut Model, keys: &[String], lease: i64) {
+    etcd.write(|write| keys.iter().for_each(|key| drop(write.put(key.as_bytes(), [].into(), lease))));
+}
+
+pub(super) fn delete(etcd: &mut Model, key: &[u8]) {
+    etcd.write(|write| write.delete(Span::new(key, &[])));
+}
+
+pub(super) fn created(etcd: &Model, key: &[u8]) -> Option<Revision> {
+    etcd.store.live.get(key).map(|record| record.created)
+}

@@ -1,0 +1,317 @@
+//! What can happen in a run, and what it does.
+
+use std::mem::take;
+
+use super::etcd;
+use super::world::{CLUSTER, Packet, SimWatch, StreamState, World};
+use crate::engine::Engine;
+use crate::engine::messages::{Failure, HandOver, Op, Patience, Reply};
+use crate::name::{Revision, fence_key};
+use crate::testing::fake::model::Model;
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) enum Event {
+    // By the number of a task.
+    Acquire(usize, Patience),
+    Release(usize, HandOver),
+    Hurry(usize),
+    /// A holder deletes its key with a transaction of its own, as in a transfer.
+    Resign(usize),
+    DeleteKey(usize),
+
+    // By the number of a packet.
+    /// etcd performs the request, or the reply arrives.
+    Advance(usize),
+    Fail(usize, Failure),
+    /// Its sender gives it up, and etcd performs it later.
+    Delay(usize),
+
+    // By the number of a session.
+    Sweep(usize),
+    /// Its watch with this number begins at a member that lags by so many revisions, or tells something.
+    Watch(usize, usize, Revision),
+    Deny(usize),
+    Receipt(usize),
+    Break(usize),
+    /// It takes the next step from a dead stream to a checked history.
+    Mend(usize),
+    /// It finds that its lease has ended, or gets a new one.
+    Renew(usize),
+    Deadline(usize),
+    Revoke(usize),
+    MoveFence(usize),
+    DeleteFence(usize),
+    PutOdd(usize, u8),
+
+    Straggle(usize),
+    Expire(usize),
+    Go(usize),
+    DeleteOdd(usize),
+    Fill,
+    MakeSpace,
+    Save,
+    Restore,
+    /// With `--bump-revision`.
+    RestoreAhead,
+    Wipe,
+}
+
+impl World {
+    /// Returns `None`, and does nothing, if the event cannot happen now.
+    pub(in crate::engine) fn apply(&mut self, event: Event) -> Option<()> {
+        self.tell(|| format!("{event:?}"));
+        match event {
+            Event::Acquire(t, patience) => self.can_acquire(t).then(|| self.acquire(t, patience))?,
+            Event::Release(t, _) | Event::Hurry(t) | Event::Resign(t) | Event::DeleteKey(t) => {
+                self.of_place(t, event)?
+            }
+            Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
+            Event::Sweep(s) => self.report(s, Engine::sweep),
+            Event::Watch(s, w, lag) => self.can_watch(s, w).then(|| self.watch(s, w, lag))?,
+            Event::Deny(s) => {
+                let w = self.sessions[s].watches.iter().position(|watch| !watch.has_begun)?;
+                let watch = self.sessions[s].watches.remove(w);
+                self.ledger.denied.push(s);
+                self.report(s, |engine| engine.denied(&watch.key, "permission denied"));
+            }
+            Event::Receipt(s) => {
+                let question = self.answered_question(s)?;
+                let (key, created, _) = self.sessions[s].asked.remove(question);
+                // A receipt from before a rewind also covers the older keys that have come back.
+                let covered = self.ledger.revived.iter().filter(|(_, older)| *older < created);
+                self.ledger.given.extend(covered.cloned());
+                self.report(s, |engine| engine.receipt(&key, created));
+            }
+            Event::Break(s) => self.sessions[s].stream = StreamState::Dead,
+            Event::Mend(s) => self.mend(s),
+            Event::Renew(s) if self.sessions[s].engine.is_none() => self.grant_lease(s),
+            Event::Renew(s) => self.living_lease(s).is_none().then(|| self.lose_lease(s))?,
+            Event::Deadline(s) => self.lose_lease(s),
+            Event::Revoke(s) | Event::MoveFence(s) | Event::DeleteFence(s) | Event::PutOdd(s, _) => {
+                self.of_lease(s, event)?
+            }
+            Event::Straggle(n) => {
+                let request = remove(&mut self.stragglers, n)?;
+                self.write(|etcd| etcd::perform(etcd, &request));
+            }
+            Event::Expire(n) => {
+                let lease = remove(&mut self.expiring, n)?;
+                self.write(|etcd| etcd.end_lease(lease));
+            }
+            Event::Go(n) => self.go(n)?,
+            Event::DeleteOdd(n) => {
+                let key = remove(&mut self.odd, n)?;
+                self.write(|etcd| etcd::delete(etcd, key.as_bytes()));
+            }
+            Event::Fill => self.is_full = true,
+            Event::MakeSpace => self.is_full = false,
+            Event::Save => self.snapshot = Some(self.etcd.clone()),
+            Event::Restore => self.rewind(self.snapshot.clone()?),
+            Event::RestoreAhead => {
+                let mut etcd = self.snapshot.clone()?;
+                etcd.store.revision = etcd.store.revision.max(self.etcd.store.revision) + 100;
+                self.rewind(etcd);
+            }
+            Event::Wipe => self.rewind(Model::new()),
+        }
+        Some(())
+    }
+
+    pub(super) fn can_acquire(&self, t: usize) -> bool {
+        let task = &self.tasks[t];
+        task.place.is_none() && task.rounds > 0 && self.sessions[task.session].engine.is_some()
+    }
+
+    pub(super) fn can_watch(&self, s: usize, w: usize) -> bool {
+        let is_open = matches!(self.sessions[s].stream, StreamState::Open | StreamState::Reopened);
+        self.sessions[s].watches.get(w).is_some_and(|watch| !watch.untold.is_empty() || is_open && !watch.has_begun)
+    }
+
+    pub(super) fn answered_question(&self, s: usize) -> Option<usize> {
+        self.sessions[s].asked.iter().position(|(_, created, seal)| self.receipts.contains(&(**seal, *created)))
+    }
+
+    pub(super) fn living_lease(&self, s: usize) -> Option<i64> {
+        let session = &self.sessions[s];
+        session.engine.as_ref().and(self.etcd.leases.get(session.lease)).map(|_| session.lease)
+    }
+
+    fn of_place(&mut self, t: usize, event: Event) -> Option<()> {
+        let (s, id, place) = self.place_of(t)?;
+        let (key, held) = (place.key.clone(), place.created.filter(|_| place.is_granted));
+        match event {
+            Event::Release(_, hand_over) => {
+                let gives =
+                    hand_over == HandOver::AtOnce && self.tasks[t].wish.rule.kind != crate::kind::Kind::Election;
+                self.ledger.given.extend(held.filter(|_| gives).map(|created| (key.clone(), created)));
+                self.ledger.released = Some((s, id));
+                self.report(s, |engine| engine.release(id, &key, hand_over));
+            }
+            Event::Hurry(_) => self.report(s, |engine| engine.hurry(id, &key)),
+            _ => {
+                let created = etcd::created(&self.etcd, &key)?;
+                self.ledger.taken.push((key.clone(), created));
+                self.write(|etcd| etcd::delete(etcd, &key));
+                if matches!(event, Event::Resign(_)) && held == Some(created) {
+                    let at = self.etcd.store.revision;
+                    self.hear(s, self.sessions[s].history, at);
+                    self.report(s, |engine| engine.missing(&key, created, at));
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn of_packet(&mut self, p: usize, event: Event) -> Option<()> {
+        let Packet { session: s, request, sent, reply } = remove(&mut self.packets, p)?;
+        let puts = matches!(request.op, Op::Enter { .. } | Op::Fence | Op::Leave { fence: true, .. });
+        let reply = match (event, reply) {
+            (Event::Advance(_), None) if self.is_full && puts => Reply::Failed(Failure::Full),
+            (Event::Advance(_), None) => {
+                let reply = Some((self.write(|etcd| etcd::perform(etcd, &request)), self.etcd.store.revision));
+                self.tell(|| format!("    etcd performs {} of {s}", request.id));
+                self.packets.insert(p, Packet { session: s, request, sent, reply });
+                return Some(());
+            }
+            (Event::Advance(_), Some((reply @ Reply::Failed(_), _))) => reply,
+            (Event::Advance(_), Some((reply, revision))) => {
+                self.hear(s, sent, revision);
+                let is_current = self.sessions[s].watched_history == self.sessions[s].history.rewinds;
+                if is_current { reply } else { Reply::Failed(Failure::Unknown) }
+            }
+            (Event::Fail(_, Failure::Full), _) if puts => Reply::Failed(Failure::Full),
+            (Event::Fail(_, failure), None) => {
+                self.ledger.denied.extend((failure == Failure::Never).then_some(s));
+                Reply::Failed(failure)
+            }
+            (_, reply) => {
+                self.stragglers.extend(reply.is_none().then(|| request.clone()));
+                Reply::Failed(Failure::Unknown)
+            }
+        };
+        self.tell(|| format!("    {s}: reply to {}: {reply:?}", request.id));
+        if matches!(reply, Reply::Failed(_)) {
+            self.report(s, |engine| engine.pass_turn(&request));
+        }
+        let report = if matches!(reply, Reply::Listed(_)) { Self::settle } else { Self::report };
+        report(self, s, |engine: &mut Engine| engine.replied(&request, reply));
+        Some(())
+    }
+
+    fn watch(&mut self, s: usize, w: usize, lag: Revision) {
+        let session = &mut self.sessions[s];
+        let watch = &mut session.watches[w];
+        let Some((at, keys)) = watch.untold.pop_front() else {
+            let from = watch.after.unwrap_or((self.etcd.store.revision - lag).max(1));
+            watch.has_begun = true;
+            watch.untold.push_back((from, Vec::new()));
+            return watch.note(self.etcd.store.since(from + 1));
+        };
+        let watched = watch.key.clone();
+        if watch.after != Some(at) {
+            session.history.reach(session.watched_history, CLUSTER, at);
+        }
+        self.tell(|| format!("    {s}: watch {watched:?} at {at}: {keys:?}"));
+        self.report(s, |engine| match &keys[..] {
+            [] => engine.watching(&watched, at),
+            keys => keys.iter().for_each(|key| engine.deleted(key, at)),
+        });
+    }
+
+    fn mend(&mut self, s: usize) {
+        let session = &mut self.sessions[s];
+        match session.stream {
+            StreamState::Open => return,
+            StreamState::Reopened => return self.audit(s),
+            StreamState::Broken => session.stream = StreamState::Reopened,
+            StreamState::Dead => {
+                for watch in &mut session.watches {
+                    *watch = SimWatch { key: take(&mut watch.key), is_prefix: watch.is_prefix, ..SimWatch::default() };
+                }
+                (session.stream, session.watched_history) = (StreamState::Broken, session.history.rewinds);
+            }
+        }
+        session.is_unaware = false;
+        self.report(s, Engine::interrupted);
+    }
+
+    /// Checks the history by the revision, the fence and the keys of the lease.
+    fn audit(&mut self, s: usize) {
+        self.sessions[s].stream = StreamState::Open;
+        self.sessions[s].idle_reads = 0;
+        self.hear(s, self.sessions[s].history, self.etcd.store.revision);
+        let session = &mut self.sessions[s];
+        let Some(fence) = session.engine.as_mut().map(|engine| engine.fence(0)) else { return };
+        let mut own = self.etcd.store.live.values().filter(|record| record.lease == session.lease);
+        if own.any(|record| match record.key[0] {
+            b'~' => record.modified < fence,
+            _ => session.numbers.strange_until(&record.key, session.lease) >= Some(record.created),
+        }) {
+            session.history.rewind();
+            self.leave_history(s);
+        }
+    }
+
+    fn of_lease(&mut self, s: usize, event: Event) -> Option<()> {
+        let (lease, n) = (self.living_lease(s)?, self.etcd.store.revision);
+        match event {
+            Event::Revoke(_) => {
+                let own = self.etcd.store.live.values().filter(|record| record.lease == lease);
+                self.ledger.taken.extend(own.map(|record| (record.key.clone(), record.created)));
+                self.write(|etcd| etcd.end_lease(lease));
+            }
+            Event::MoveFence(_) => etcd::put(&mut self.etcd, &[fence_key("", lease)], lease),
+            Event::PutOdd(_, shape) => {
+                let (keys, lease) = match shape {
+                    0 => (vec![format!("q/{n:x}"), format!("q/{n:x}0")], 0),
+                    1 => (vec![format!("q/zz{n}")], 0),
+                    2 => (vec![format!("q/{lease:x}")], lease),
+                    3 => (vec![format!("q/{lease:x}-")], lease),
+                    4 => (vec![format!("q/by-hand-{n}")], lease),
+                    5 => (vec![format!("q/{lease:x}-0/2b-4")], 0),
+                    _ => ((0..3).map(|more| format!("q/0/{n}/{more}")).collect(), 0),
+                };
+                etcd::put(&mut self.etcd, &keys, lease);
+                self.odd.extend(keys);
+            }
+            _ => etcd::delete(&mut self.etcd, fence_key("", lease).as_bytes()),
+        }
+        Some(())
+    }
+
+    /// A client of Go's `concurrency` puts its one key, or deletes it.
+    fn go(&mut self, n: usize) -> Option<()> {
+        let (key, lease) = GO[n];
+        if etcd::created(&self.etcd, key.as_bytes()).is_some() {
+            self.write(|etcd| etcd::delete(etcd, key.as_bytes()));
+        } else {
+            self.go[n] = self.go[n].checked_sub(1)?;
+            etcd::put(&mut self.etcd, &[key.into()], lease);
+        }
+        Some(())
+    }
+
+    /// Puts another history in place of this one. All connections end.
+    fn rewind(&mut self, etcd: Model) {
+        let keys = etcd.store.live.values().map(|record| (record.key.clone(), record.created));
+        self.ledger.revived.extend(keys.filter(|(key, created)| etcd::created(&self.etcd, key) != Some(*created)));
+        self.etcd = etcd;
+        self.stragglers.clear();
+        self.ledger.rewound();
+        let is_renewed = |lease: &i64| self.sessions.iter().any(|one| one.engine.is_some() && one.lease == *lease);
+        self.expiring = self.etcd.leases.ids().into_iter().filter(|lease| !is_renewed(lease)).collect();
+        for session in &mut self.sessions {
+            session.is_unaware = true;
+            if session.stream != StreamState::Broken {
+                session.stream = StreamState::Dead;
+            }
+        }
+    }
+}
+
+/// The keys and the leases of the Go clients.
+pub(super) const GO: [(&str, i64); 2] = [("q/a00000000", 0xa_0000_0000), ("q/b00000000", 0xb_0000_0000)];
+
+fn remove<T>(list: &mut Vec<T>, index: usize) -> Option<T> {
+    (index < list.len()).then(|| list.remove(index))
+}

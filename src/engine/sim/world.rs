@@ -1,0 +1,321 @@
+//! Everything that a run consists of, and what the outputs of the engines do to it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Write;
+use std::sync::Arc;
+
+use super::etcd;
+use super::plan::Plan;
+use super::promises::Ledger;
+use crate::engine::Engine;
+use crate::engine::messages::{End, News, Op, Output, Patience, PlaceId, Reply, Request, Terms, Wish};
+use crate::engine::value::{Seal, Value};
+use crate::error::Loss;
+use crate::name::{Key, Name, Numbers, Revision, fence_key};
+use crate::session::history::History;
+use crate::testing::fake::model::Model;
+use crate::testing::fake::store::Change;
+
+/// An operator who restores a snapshot does not always make another cluster: the harder case.
+pub(super) const CLUSTER: u64 = 1;
+
+pub(in crate::engine) struct World {
+    pub(super) plan: Plan,
+    pub(in crate::engine) etcd: Model,
+    pub(super) snapshot: Option<Model>,
+    pub(super) is_full: bool,
+    pub(super) sessions: Vec<SimSession>,
+    pub(in crate::engine) tasks: Vec<Task>,
+    /// How many rounds each Go client has left.
+    pub(super) go: Vec<u8>,
+    pub(in crate::engine) packets: Vec<Packet>,
+    /// Requests that nobody waits for.
+    pub(super) stragglers: Vec<Arc<Request>>,
+    /// Leases that nobody renews.
+    pub(super) expiring: Vec<i64>,
+    /// Keys that somebody has put once, and deletes later.
+    pub(super) odd: Vec<String>,
+    /// The seals whose secrets were told, each for the key with this create revision.
+    pub(super) receipts: Vec<(Seal, Revision)>,
+    pub(super) last_id: i64,
+    pub(super) ledger: Ledger,
+    /// What happened, if somebody wants to read it.
+    pub(super) story: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct SimSession {
+    pub(super) engine: Option<Engine>,
+    pub(super) lease: i64,
+    pub(super) numbers: Arc<Numbers>,
+    pub(super) history: History,
+    pub(super) places: BTreeMap<PlaceId, Heard>,
+    pub(super) watches: Vec<SimWatch>,
+    pub(super) asked: Vec<(Key, Revision, Arc<Seal>)>,
+    pub(super) stream: StreamState,
+    /// How often it had found the history rewound when its last stream ended.
+    pub(super) watched_history: u64,
+    /// The history was rewound, and its stream has not been interrupted since.
+    pub(super) is_unaware: bool,
+    /// Reads since it heard anything else.
+    pub(super) idle_reads: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum StreamState {
+    #[default]
+    Open,
+    /// It gets nothing new, and the session does not know that yet.
+    Dead,
+    Broken,
+    /// It is open again, and the session has not checked the history yet.
+    Reopened,
+}
+
+pub(in crate::engine) struct Task {
+    pub(super) session: usize,
+    pub(super) wish: Wish,
+    pub(super) rounds: u8,
+    /// Until it ends.
+    pub(in crate::engine) place: Option<PlaceId>,
+}
+
+/// What the caller of a place was told.
+#[derive(Clone, Debug)]
+pub(super) struct Heard {
+    pub(super) task: usize,
+    pub(super) key: Key,
+    pub(super) seal: Seal,
+    pub(super) patience: Patience,
+    /// The revision at which it was taken.
+    pub(super) asked: Revision,
+    pub(super) created: Option<Revision>,
+    pub(super) is_behind: bool,
+    pub(super) is_granted: bool,
+    pub(super) is_doubted: bool,
+    pub(super) ended: Option<End>,
+}
+
+/// A request on its way, or its reply with its revision.
+pub(in crate::engine) struct Packet {
+    pub(super) session: usize,
+    pub(in crate::engine) request: Arc<Request>,
+    pub(super) sent: History,
+    pub(super) reply: Option<(Reply, Revision)>,
+}
+
+#[derive(Default)]
+pub(super) struct SimWatch {
+    pub(super) key: Key,
+    pub(super) is_prefix: bool,
+    pub(super) after: Option<Revision>,
+    pub(super) has_begun: bool,
+    /// What has not reached the session yet: the keys that a revision has deleted, or none where the watch begins.
+    pub(super) untold: VecDeque<(Revision, Vec<Key>)>,
+}
+
+impl SimWatch {
+    pub(super) fn note(&mut self, changes: &[Change]) {
+        for changes in changes.chunk_by(|one, other| one.at == other.at) {
+            let deleted = changes.iter().filter(|change| change.after.is_none()).map(|change| &change.key);
+            let is_watched = |key: &&Key| if self.is_prefix { key.starts_with(&self.key) } else { **key == self.key };
+            let keys: Vec<Key> = deleted.filter(is_watched).cloned().collect();
+            self.untold.extend((!keys.is_empty()).then_some((changes[0].at, keys)));
+        }
+    }
+}
+
+impl World {
+    pub(in crate::engine) fn new(plan: Plan) -> Self {
+        let names = ["q", "q/2"].map(|name| Arc::new(Name::new("", name).expect("it is a name")));
+        let tasks = plan.tasks.iter().enumerate().map(|(t, &rule)| {
+            let name = names[usize::from(t + plan.nested >= plan.tasks.len())].clone();
+            let value = if rule.hands_over() { Value::new("", rule).to_bytes().into() } else { (*b"here").into() };
+            let wish = Wish { name, rule, patience: Patience::Wait, value };
+            Task { session: t % plan.sessions, wish, rounds: plan.rounds, place: None }
+        });
+        let mut world = Self {
+            plan,
+            etcd: Model::new(),
+            snapshot: None,
+            is_full: false,
+            sessions: (0..plan.sessions).map(|_| SimSession::default()).collect(),
+            tasks: tasks.collect(),
+            go: vec![plan.rounds; plan.go_clients],
+            packets: Vec::new(),
+            stragglers: Vec::new(),
+            expiring: Vec::new(),
+            odd: Vec::new(),
+            receipts: Vec::new(),
+            last_id: 1 << 32,
+            ledger: Ledger::default(),
+            story: None,
+        };
+        world.etcd.store.hides_leases = plan.hides_leases;
+        (0..plan.sessions).for_each(|s| world.grant_lease(s));
+        world
+    }
+
+    /// Changes etcd, and lets the watches know.
+    pub(super) fn write<T>(&mut self, change: impl FnOnce(&mut Model) -> T) -> T {
+        let before = self.etcd.store.log.len();
+        let outcome = change(&mut self.etcd);
+        let streams = self.sessions.iter_mut().filter(|session| session.stream != StreamState::Dead);
+        for watch in streams.flat_map(|session| &mut session.watches).filter(|watch| watch.has_begun) {
+            watch.note(&self.etcd.store.log[before..]);
+        }
+        self.check_writes(before);
+        outcome
+    }
+
+    pub(super) fn grant_lease(&mut self, s: usize) {
+        self.last_id += 1;
+        let (lease, fence_key) = (self.last_id, fence_key("", self.last_id));
+        etcd::grant(&mut self.etcd, lease);
+        etcd::put(&mut self.etcd, std::slice::from_ref(&fence_key), lease);
+        let Plan { is_direct, limits, .. } = self.plan;
+        let terms = Terms { lease, fence_key, fence_value: "".into(), is_direct, limits };
+        let session = &mut self.sessions[s];
+        session.lease = lease;
+        session.engine.insert(Engine::new(terms, session.numbers.clone())).fence(self.etcd.store.revision);
+        self.hear(s, self.sessions[s].history, self.etcd.store.revision);
+    }
+
+    pub(super) fn lose_lease(&mut self, s: usize) {
+        if let Some(mut engine) = self.sessions[s].engine.take() {
+            self.expiring.push(self.sessions[s].lease);
+            engine.end().into_iter().for_each(|output| self.obey(s, output));
+        }
+    }
+
+    /// A linearizable reply reaches a session.
+    pub(super) fn hear(&mut self, s: usize, sent: History, revision: Revision) {
+        if self.sessions[s].history.hear(&sent, CLUSTER, revision) {
+            self.leave_history(s);
+        }
+    }
+
+    pub(super) fn leave_history(&mut self, s: usize) {
+        assert!(self.ledger.tally.rewinds > 0, "session {s} finds a rewind that never was");
+        self.lose_lease(s);
+        self.sessions[s].stream = StreamState::Dead;
+    }
+
+    pub(super) fn acquire(&mut self, t: usize, patience: Patience) {
+        self.last_id += 1;
+        let mut seal = Seal { address: ([127, 0, 0, 1], 1).into(), hash: [0; 32] };
+        seal.hash[..8].copy_from_slice(&self.last_id.to_le_bytes());
+        let task = &mut self.tasks[t];
+        (task.wish.patience, task.rounds) = (patience, task.rounds - 1);
+        let value = if self.plan.is_direct && task.wish.rule.gives_receipts() {
+            Value::new("", task.wish.rule).with_seal(&seal).to_bytes().into()
+        } else {
+            task.wish.value.clone()
+        };
+        let (s, session) = (task.session, &mut self.sessions[task.session]);
+        let engine = session.engine.as_mut().expect("it has a lease");
+        let (id, key) = engine.acquire(&task.wish, |_| (value, session.history.revision()));
+        let (asked, (created, is_behind, is_granted, is_doubted, ended)) =
+            (self.etcd.store.revision, Default::default());
+        session.places.insert(
+            id,
+            Heard { task: t, key, seal, patience, asked, created, is_behind, is_granted, is_doubted, ended },
+        );
+        task.place = Some(id);
+        self.report(s, |_| ());
+    }
+
+    /// Reports something else than the reply to a read.
+    pub(in crate::engine) fn report(&mut self, s: usize, report: impl FnOnce(&mut Engine)) {
+        self.sessions[s].idle_reads = 0;
+        self.settle(s, report);
+    }
+
+    pub(super) fn settle(&mut self, s: usize, report: impl FnOnce(&mut Engine)) {
+        let Some(engine) = &mut self.sessions[s].engine else { return };
+        report(engine);
+        let outputs = engine.settle();
+        let loss =
+            outputs.iter().find_map(|output| if let Output::EndLease(loss) = output { Some(*loss) } else { None });
+        // No caller believes what it is told under a lease that has ended.
+        let was_unaware = self.sessions[s].is_unaware;
+        self.sessions[s].is_unaware |= loss == Some(Loss::Rewound);
+        outputs.into_iter().for_each(|output| self.obey(s, output));
+        self.sessions[s].is_unaware = was_unaware;
+        if loss == Some(Loss::Rewound) {
+            self.sessions[s].history.rewind();
+            self.leave_history(s);
+        } else if loss.is_some() {
+            let is_gone = self.etcd.leases.get(self.sessions[s].lease).is_none();
+            assert!(is_gone || self.ledger.tally.rewinds > 0, "session {s} gives up a lease that lives");
+            self.lose_lease(s);
+        }
+    }
+
+    fn obey(&mut self, s: usize, output: Output) {
+        self.tell(|| match &output {
+            Output::Send(request) => format!("    {s}: sends {} for {}: {:?}", request.id, request.place, request.op),
+            output => format!("    {s}: {output:?}"),
+        });
+        let session = &mut self.sessions[s];
+        match output {
+            Output::Send(request) => {
+                session.idle_reads += u32::from(matches!(request.op, Op::List { .. } | Op::Check(_)));
+                assert!(
+                    session.idle_reads < 16 || session.stream != StreamState::Open,
+                    "session {s} reads again and again"
+                );
+                self.packets.push(Packet { session: s, request, sent: session.history, reply: None });
+            }
+            Output::Watch(key) => session.watches.push(SimWatch { key, ..SimWatch::default() }),
+            Output::WatchOwn(key, after) => {
+                session.watches.push(SimWatch { key, after, is_prefix: true, ..SimWatch::default() })
+            }
+            Output::Unwatch(key) => session.watches.retain(|watch| watch.key != key),
+            Output::Ask(key, created, seal) => session.asked.push((key, created, seal)),
+            Output::Unask(key) => session.asked.retain(|(asked, ..)| *asked != key),
+            Output::Tell(id, news) => self.told(s, id, &news),
+            Output::EndLease(_) => {}
+        }
+    }
+
+    fn told(&mut self, s: usize, id: PlaceId, news: &News) {
+        self.check_news(s, id, news);
+        let place = self.sessions[s].places.get_mut(&id).expect("it is not forgotten");
+        match *news {
+            News::Entered { created, .. } => place.created = Some(created),
+            News::Behind => place.is_behind = true,
+            News::Granted(_) => (place.is_granted, place.is_doubted) = (true, false),
+            News::Doubted => place.is_doubted = true,
+            News::Gave => self.receipts.extend(place.created.map(|created| (place.seal, created))),
+            News::Ended(end) => {
+                let task = &mut self.tasks[place.task];
+                (place.ended, task.place) = (Some(end), None);
+                // A caller who waits takes another place.
+                task.rounds += u8::from(!place.is_granted && matches!(end, End::KeyGone | End::LeaseLost));
+            }
+            News::Forgotten => drop(self.sessions[s].places.remove(&id)),
+            News::Queued | News::Stray(..) | News::Error(_) | News::Left(_) => {}
+        }
+    }
+
+    pub(super) fn place_of(&self, t: usize) -> Option<(usize, PlaceId, &Heard)> {
+        let Task { session, place, .. } = self.tasks[t];
+        Some((session, place?, &self.sessions[session].places[&place?]))
+    }
+
+    pub(in crate::engine) fn holds(&self, t: usize) -> bool {
+        self.place_of(t).is_some_and(|(.., place)| place.is_granted && !place.is_doubted)
+    }
+
+    /// Adds a line to the story, with lists of bytes as text.
+    pub(super) fn tell(&mut self, line: impl FnOnce() -> String) {
+        let Some(story) = &mut self.story else { return };
+        let spell = |part: &str| {
+            let bytes: Option<Vec<u8>> = part.strip_suffix(']')?.split(", ").map(|byte| byte.parse().ok()).collect();
+            Some(format!("{}]", String::from_utf8_lossy(&bytes?).replace(char::is_control, "")))
+        };
+        let line: String = line().split_inclusive(['[', ']']).map(|part| spell(part).unwrap_or(part.into())).collect();
+        let _ = writeln!(story, "{:4} {line}", self.etcd.store.revision);
+    }
+}

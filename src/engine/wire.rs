@@ -1,0 +1,152 @@
+//! Turns requests into calls of etcd, and its responses into replies. Sends nothing.
+//!
+//! No transaction sorts or filters by create revision: every member would read the whole queue while all other writes
+//! wait.
+
+use etcd_client::{
+    Compare, CompareOp, DeleteResponse, GetOptions, GetResponse, KeyValue, PutOptions, ResponseHeader, SortOrder,
+    SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
+};
+
+use super::messages::{ALL, Listed, Listing, Op, Reply, Request, Way};
+use super::rule::Lane;
+use super::value::Value;
+use crate::kind::Kind;
+use crate::name::{Key, Revision};
+use crate::owner::{lease_beside_value, lease_of};
+
+pub(crate) enum Call {
+    Get(Vec<u8>, GetOptions),
+    Delete(Vec<u8>),
+    Txn(Txn),
+}
+
+pub(crate) enum Response {
+    Get(GetResponse),
+    Delete(DeleteResponse),
+    Txn(TxnResponse),
+}
+
+impl Request {
+    pub(crate) fn encode(&self) -> Call {
+        let get = |options| Call::Get(self.name.prefix().into(), options);
+        let rewrite = || self.put(self.terms.fence_key.as_bytes(), self.terms.fence_value.as_bytes());
+        match &self.op {
+            Op::Enter { key, value, fence, way } => Call::Txn(self.enter(key, value, *fence, *way)),
+            Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
+            Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
+            Op::Vet => get(GetOptions::new().with_prefix()),
+            Op::List { until, limit } => get(self
+                .range(*limit)
+                .with_max_create_revision(*until)
+                .with_sort(SortTarget::Create, SortOrder::Descend)),
+            Op::Check(lane) => {
+                let own = self.name.own(lane.prefix(), self.terms.lease);
+                Call::Get(own.to_vec(), GetOptions::new().with_prefix().with_keys_only())
+            }
+            // 6 % faster than a transaction.
+            Op::Leave { keys, fence: false } if keys.len() == 1 => Call::Delete(keys[0].to_vec()),
+            Op::Leave { keys, fence } => {
+                let deletes = keys.iter().map(|key| TxnOp::delete(key.to_vec(), None));
+                Call::Txn(Txn::new().and_then(deletes.chain(fence.then(rewrite)).collect::<Vec<_>>()))
+            }
+        }
+    }
+
+    /// Returns `None` if the response is incomplete.
+    pub(crate) fn decode(&self, response: &Response) -> Option<Reply> {
+        let revision = |header: Option<&ResponseHeader>| header.map(ResponseHeader::revision);
+        let txn = match response {
+            Response::Get(get) => return Some(Reply::Listed(self.listing(get, revision(get.header())?))),
+            Response::Delete(one) => {
+                return Some(Reply::Written { at: revision(one.header())?, existed: vec![one.deleted() > 0] });
+            }
+            Response::Txn(txn) => txn,
+        };
+        let (at, mut ranges, mut existed) = (revision(txn.header())?, Vec::new(), Vec::new());
+        for response in txn.op_responses() {
+            match response {
+                TxnOpResponse::Get(get) => ranges.push(get),
+                TxnOpResponse::Delete(delete) => existed.push(delete.deleted() > 0),
+                _ => {}
+            }
+        }
+        let listing = |index: usize| ranges.get(index).map(|range| self.listing(range, at));
+        Some(match &self.op {
+            Op::Enter { .. } if txn.succeeded() => Reply::Entered { created: at, at, listing: listing(0) },
+            Op::Enter { fence, .. } => match (ranges.first()?.kvs(), ranges.get(1)?.kvs()) {
+                ([own], _) => Reply::Entered { created: own.create_revision(), at, listing: listing(2) },
+                (_, [found]) if found.mod_revision() == *fence => Reply::Listed(listing(2)?),
+                (_, found) => Reply::Fenced(found.first().map(KeyValue::mod_revision)),
+            },
+            Op::Leave { keys, .. } if keys.len() != existed.len() => return None,
+            _ => Reply::Written { at, existed },
+        })
+    }
+
+    fn enter(&self, key: &Key, value: &[u8], fence: Revision, way: Way) -> Txn {
+        let (prefix, fence_key) = (self.name.prefix(), self.terms.fence_key.as_bytes());
+        let list = |limit| TxnOp::get(prefix, Some(self.range(limit)));
+        let find = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
+        let mut conditions = vec![
+            Compare::mod_revision(fence_key, CompareOp::Equal, fence),
+            Compare::create_revision(key.to_vec(), CompareOp::Equal, 0),
+        ];
+        let (mut then, mut otherwise) = (Vec::with_capacity(2), vec![find(key), find(fence_key)]);
+        match way {
+            Way::Blind => {}
+            Way::Listing(limit) => {
+                then.push(list(limit));
+                // A try is decided by this reply, also if an earlier request has created its key.
+                otherwise.extend((limit == ALL).then(|| list(limit)));
+            }
+            Way::IfNoneAfter(known) => {
+                conditions.push(Compare::create_revision(prefix, CompareOp::Less, known + 1).with_range(self.end()));
+                otherwise.push(list(self.rule.permits as usize + 1));
+            }
+        }
+        then.push(self.put(key, value));
+        Txn::new().when(conditions).and_then(then).or_else(otherwise)
+    }
+
+    fn put(&self, key: &[u8], value: &[u8]) -> TxnOp {
+        TxnOp::put(key, value, Some(PutOptions::new().with_lease(self.terms.lease)))
+    }
+
+    /// Returns the end of the keys that the rule waits for.
+    fn end(&self) -> Vec<u8> {
+        match self.rule.waits_for() {
+            [Lane::Plain] => [self.name.prefix(), Lane::Readers.prefix()].concat().into(),
+            _ => self.name.end(),
+        }
+    }
+
+    /// The values of candidates decide nothing, and may be large.
+    fn reads_values(&self) -> bool {
+        self.rule.kind != Kind::Election
+    }
+
+    fn range(&self, limit: usize) -> GetOptions {
+        let options = GetOptions::new().with_range(self.end()).with_limit(i32::try_from(limit).unwrap_or(0).into());
+        if self.reads_values() { options } else { options.with_keys_only() }
+    }
+
+    fn listing(&self, range: &GetResponse, at: Revision) -> Listing {
+        let listed = |kv: &KeyValue| {
+            let value = Value::parse(kv.value());
+            Listed {
+                key: kv.key().into(),
+                created: kv.create_revision(),
+                lease: if self.reads_values() { lease_beside_value(kv) } else { lease_of(kv) },
+                stated: value.as_ref().map(Value::stated),
+                seal: value.filter(|_| self.terms.is_direct).and_then(Value::into_seal),
+            }
+        };
+        Listing {
+            at,
+            keys: range.kvs().iter().filter(|kv| self.name.is_direct(kv.key())).map(listed).collect(),
+            cut: range.kvs().last().filter(|_| range.more()).map(KeyValue::create_revision),
+            length: usize::try_from(range.count()).unwrap_or(0),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! One call of `lock`, `read`, `acquire` or `campaign`, until it has a guard or gives up.
+//!
+//! A claim has one place at a time. If that is lost, it takes a new one at the back. Its spans, warnings and metrics are
+//! recorded here, in the caller's future.
+
+use std::mem::take;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::handle::Session;
+use super::slot::{Progress, Slot, Status};
+use crate::engine::messages::{End, Wish};
+use crate::error::{Error, Result, code};
+use crate::name::{Key, Revision};
+use crate::owner::lease_beside_value;
+use crate::telemetry::{Holding, Waiting};
+use crate::token::FencingToken;
+
+/// With less time than this left, no further copy of a request is sent.
+const SHORTEST: Duration = Duration::from_millis(100);
+
+/// Dropping it gives its place up.
+pub(crate) struct Claim {
+    session: Session,
+    wish: Wish,
+    slot: Option<Arc<Slot>>,
+    /// The lease under which it has last been in the queue, until it has reported that loss.
+    lost: Option<i64>,
+    /// The last predecessor that may have no lease.
+    stray: Option<Revision>,
+    waiting: Waiting,
+}
+
+impl Claim {
+    /// Makes no request.
+    pub(crate) fn new(session: &Session, wish: Wish) -> Self {
+        let waiting = Waiting::new(wish.rule.kind, wish.name.as_str(), session.identity());
+        let slot = session.core().take_over(&wish);
+        let claim = Self { session: session.clone(), wish, slot, lost: None, stray: None, waiting };
+        claim.slot.iter().for_each(|slot| claim.waiting.under(&slot.key));
+        claim
+    }
+
+    pub(crate) fn slot(&self) -> Option<&Arc<Slot>> {
+        self.slot.as_ref()
+    }
+
+    pub(crate) fn has_reached(&self, goal: Progress) -> bool {
+        self.slot.as_ref().is_some_and(|slot| slot.stands() && slot.status().progress >= goal)
+    }
+
+    /// Waits until it has come so far. Returns `false` if it is a try, and the lock is not free. Cancel safe.
+    pub(crate) async fn reach(&mut self, goal: Progress) -> Result<bool> {
+        loop {
+            while self.slot.is_none() {
+                // Boxed, because every waiter would carry this future.
+                Box::pin(self.take_place()).await?;
+            }
+            self.wait(goal).await;
+            if self.has_reached(goal) {
+                return Ok(true);
+            }
+            let slot = self.slot.clone().expect("it has taken a place");
+            self.session.core().check_lease();
+            let Status { ended: Some((end, _)), created, .. } = *slot.status() else { continue };
+            if end == End::NotFree {
+                self.session.core().wait(&slot, Status::has_left).await;
+            }
+            self.slot = None;
+            match end {
+                End::NotFree => return Ok(false),
+                End::Refused => return Err(slot.status().error.take().map_or(Error::Unknown, |error| *error)),
+                End::KeyGone | End::LeaseLost | End::Released => self.lost = created.map(|_| slot.lease.id),
+            }
+        }
+    }
+
+    /// Does the same, and fails after `limit`. Each time after half of the time that is left, another member is asked,
+    /// because those that were asked may hang.
+    pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
+        let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
+        loop {
+            let now = Instant::now();
+            let half = until.saturating_duration_since(now).min(self.session.core().call_limit) / 2;
+            let next = if half < SHORTEST { until } else { now + half };
+            match (timeout_at(next, self.reach(goal)).await, &self.slot) {
+                (Ok(reached), _) => return reached,
+                (Err(_), None) if next == until => {
+                    return Err(Error::told(code::UNAVAILABLE, "the session could not get a lease in time"));
+                }
+                (Err(_), Some(slot)) if next == until => {
+                    return Err(slot.status().error.take().map_or(Error::Unknown, |error| *error));
+                }
+                (Err(_), None) => {}
+                (Err(_), Some(slot)) => {
+                    self.session
+                        .core()
+                        .report_under(Some(&slot.lease), |places| places.engine.hurry(slot.id, &slot.key));
+                }
+            }
+        }
+    }
+
+    /// Waits until its present place has come so far, or has ended. Cancel safe.
+    pub(crate) async fn wait(&mut self, goal: Progress) {
+        let is_over = |status: &Status| status.progress >= goal || status.ended.is_some();
+        while let Some(slot) = &self.slot {
+            let has_news = |status: &Status| is_over(status) || status.ahead.is_some() || status.stray.is_some();
+            self.session.core().wait(slot, has_news).await;
+            let mut status = slot.status();
+            let (is_over, ahead, stray) = (is_over(&status), take(&mut status.ahead), take(&mut status.stray));
+            drop(status);
+            ahead.into_iter().for_each(|ahead| self.waiting.behind(ahead));
+            stray.into_iter().for_each(|stray| self.warn_of(*stray));
+            if is_over {
+                return;
+            }
+        }
+    }
+
+    /// Leaves a place that was granted to a guard.
+    pub(crate) fn into_hold(mut self) -> (Session, Arc<Slot>, FencingToken, Holding) {
+        let slot = self.slot.clone().expect("it was granted");
+        let Status { created, cause, .. } = *slot.status();
+        let (key, token) = (String::from_utf8_lossy(&slot.key), FencingToken(created.expect("a holder has a key")));
+        // If a subscriber or a recorder panics here, the claim still gives the place up.
+        cause.into_iter().for_each(|cause| self.waiting.handed_over(cause));
+        let holding = self.waiting.granted(self.wish.name.as_str(), self.session.identity(), &key, token);
+        self.slot = None;
+        (self.session.clone(), slot, token, holding)
+    }
+
+    /// Returns whether it had to wait, or did not get the lock.
+    pub(crate) fn met_others(&self) -> bool {
+        self.slot.as_ref().is_none_or(|slot| slot.status().cause.is_some())
+    }
+
+    async fn take_place(&mut self) -> Result<()> {
+        let lease = self.session.core().lease_or_refusal().await?;
+        if let Some(lost) = self.lost.take() {
+            self.waiting.again(self.wish.name.as_str(), lost, lease.id);
+        }
+        self.slot = self.session.core().acquire(&lease, &self.wish);
+        self.slot.iter().for_each(|slot| self.waiting.under(&slot.key));
+        Ok(())
+    }
+
+    /// The whole queue waits until somebody deletes a key without a lease. Lists without values do not tell every lease.
+    fn warn_of(&mut self, (key, created): (Key, Revision)) {
+        if self.stray.replace(created) == Some(created) {
+            return;
+        }
+        let (core, name, waiting) = (self.session.core().clone(), self.wish.name.clone(), self.waiting.clone());
+        self.session.core().runtime.spawn(async move {
+            let key = &*key;
+            let read = core.closing.run_until_cancelled(core.read(|mut kv| async move { kv.get(key, None).await }));
+            if let Some(Ok(found)) = read.await
+                && found.kvs().iter().any(|kv| kv.create_revision() == created && lease_beside_value(kv) == 0)
+            {
+                waiting.for_ever(name.as_str(), key);
+            }
+        });
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if let Some(slot) = &self.slot {
+            self.session.core().give_up(slot);
+        }
+    }
+}

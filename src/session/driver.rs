@@ -1,0 +1,290 @@
+//! Runs the session's [`Engine`]: whoever has news locks it, reports, and does what it says.
+//!
+//! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
+//! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
+//! 3. One task sweeps for all places, and sleeps while there is nothing to sweep.
+
+use std::mem::{replace, take};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::core::Core;
+use super::direct::handover::Asked;
+use super::lease::Lease;
+use super::places::{DriverState, Places};
+use super::slot::{Progress, Slot, Status};
+use super::watch::{Coverage, Notice, Scope, Watcher};
+use crate::clock::Deadline;
+use crate::engine::Engine;
+use crate::engine::messages::{End, HandOver, Limits, News, Output, Patience, Request, Terms, Wish};
+use crate::engine::value::{Seal, Value};
+use crate::error::Loss;
+use crate::name::Key;
+use crate::printable::printable;
+
+/// The engine watches a key from the third sweep on, so after 100 to 150 ms.
+const SWEEP: Duration = Duration::from_millis(50);
+
+/// A request without an answer for so long may be lost. A new call then sends its own.
+const SLOW: Duration = Duration::from_millis(200);
+
+/// What is left to do when the mutex is unlocked.
+#[derive(Default)]
+struct Later {
+    woken: Vec<Arc<Slot>>,
+    requests: Vec<Arc<Request>>,
+    loss: Option<(Arc<Lease>, Loss)>,
+}
+
+/// Whether a caller waits for the deletion of its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Waits,
+    Leaves,
+}
+
+impl Core {
+    /// Takes a new place. Returns `None` if the lease has ended. The caller has to [wait](Self::wait) next.
+    pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Wish) -> Option<Arc<Slot>> {
+        self.report_under(Some(lease), |places| {
+            let mut sealed = None;
+            let (id, key) = places.engine.acquire(wish, |key| {
+                let history = self.kv.known();
+                let value = self.direct.as_ref().filter(|_| wish.rule.gives_receipts()).and_then(|direct| {
+                    let hash = sealed.insert(Box::new(direct.seal(history.cluster(), key)?)).hash();
+                    Some(Value::parse(&wish.value)?.with_seal(&Seal { address: direct.address(), hash }).to_bytes())
+                });
+                (value.map_or_else(|| wish.value.clone(), Arc::from), history.revision())
+            });
+            let (wish, lease, status) =
+                (wish.clone(), lease.clone(), Mutex::new(Status { sealed, ..Status::default() }));
+            let (changed, carried) = Default::default();
+            let slot = Arc::new(Slot { id, key, wish, lease, taken: Instant::now(), status, changed, carried });
+            places.slots.insert(id, slot.clone());
+            places.carrier = Some(id);
+            slot
+        })
+    }
+
+    /// Ends a hold or a wait, and deletes its key.
+    pub(crate) fn release(self: &Arc<Self>, slot: &Slot, hand_over: HandOver, caller: Caller) {
+        self.report_under(Some(&slot.lease), |places| {
+            places.engine.release(slot.id, &slot.key, hand_over);
+            places.carrier = (caller == Caller::Waits).then_some(slot.id);
+        });
+    }
+
+    /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
+    pub(super) fn give_up(self: &Arc<Self>, slot: &Arc<Slot>) {
+        let Wish { name, rule, patience, .. } = &slot.wish;
+        if *patience != Patience::Wait || !rule.hands_over() || slot.status().progress == Progress::Granted {
+            return self.release(slot, HandOver::AtOnce, Caller::Leaves);
+        }
+        self.report_under(Some(&slot.lease), |places| {
+            places.given_up.entry(name.as_str().into()).or_default().push_back(slot.clone());
+        });
+        self.driver.wake.notify_one();
+    }
+
+    /// Returns a place for the same wish that an earlier call has just given up.
+    pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<Slot>> {
+        let fits = |slot: &Arc<Slot>| {
+            let may_be_lost = slot.status().progress == Progress::Asked && slot.taken.elapsed() > SLOW;
+            let is_same = (slot.wish.rule, slot.wish.patience) == (wish.rule, wish.patience);
+            is_same
+                && !may_be_lost
+                && slot.status().ended.is_none()
+                && Value::asks_the_same(&slot.wish.value, &wish.value)
+        };
+        let mut state = self.driver_state();
+        let given_up = state.places.as_mut()?.given_up.get_mut(wish.name.as_str())?;
+        given_up.remove(given_up.iter().position(fits)?)
+    }
+
+    /// A reply to a transaction of the holder has shown that its key is gone.
+    pub(crate) fn miss_key(self: &Arc<Self>, slot: &Slot) {
+        let (created, at) = (slot.status().created.unwrap_or(0), self.kv.known().revision());
+        self.report_under(Some(&slot.lease), |places| places.engine.missing(&slot.key, created, at));
+    }
+
+    /// Reports to the engine, if there is one.
+    pub(super) fn report<T>(self: &Arc<Self>, report: impl FnOnce(&mut Places) -> T) -> Option<T> {
+        self.report_under(None, report)
+    }
+
+    /// Tells the places if their lease has ended.
+    pub(super) fn check_lease(self: &Arc<Self>) {
+        self.report(|_| ());
+    }
+
+    /// Reports to the engine of `lease` unless that has ended, and does what follows.
+    pub(super) fn report_under<T>(
+        self: &Arc<Self>,
+        lease: Option<&Arc<Lease>>,
+        report: impl FnOnce(&mut Places) -> T,
+    ) -> Option<T> {
+        let mut later = Later::default();
+        let mut state = self.driver_state();
+        let mut ended = state.places.take_if(|places| places.lease.loss().is_some());
+        if let Some(places) = &mut ended {
+            state.orphans = places.orphans();
+            places.engine.end().into_iter().for_each(|output| self.obey(places, output, &mut later));
+        }
+        let places = match lease {
+            Some(lease) if lease.loss().is_some() => None,
+            Some(lease) => Some(state.places.get_or_insert_with(|| self.new_places(lease))),
+            None => state.places.as_mut(),
+        };
+        let reported = places.map(|places| {
+            let reported = report(places);
+            self.settle(places, &mut later);
+            reported
+        });
+        let wakes = state.places.as_ref().is_some_and(Places::needs_sweep) && !replace(&mut state.is_sweeping, true);
+        drop(state);
+        if wakes {
+            self.driver.wake.notify_one();
+        }
+        self.finish_report(later);
+        reported
+    }
+
+    fn settle(self: &Arc<Self>, places: &mut Places, later: &mut Later) {
+        places.lease.learn_fence(places.engine.fence(places.lease.fence()));
+        // A watch that is still open begins at once, and that is news again.
+        while let outputs = places.engine.settle()
+            && !outputs.is_empty()
+        {
+            outputs.into_iter().for_each(|output| self.obey(places, output, later));
+        }
+        places.carrier = None;
+    }
+
+    fn obey(self: &Arc<Self>, places: &mut Places, output: Output, later: &mut Later) {
+        let watcher = || self.clone() as Arc<dyn Watcher>;
+        let mut watch = |key: Key, scope, after| {
+            if let Some(Coverage { from, deleted }) = self.watches.watch(&key, scope, after, watcher()) {
+                places.engine.watching(&key, from);
+                deleted.into_iter().for_each(|at| places.engine.deleted(&key, at));
+            }
+        };
+        match output {
+            Output::Watch(key) => watch(key, Scope::Key, None),
+            Output::WatchOwn(prefix, after) => watch(prefix, Scope::Deletions, after),
+            Output::Unwatch(key) => self.watches.unwatch(&key, &watcher()),
+            Output::Send(request) => match places.carrier.take_if(|carrier| *carrier == request.place) {
+                Some(carrier) => {
+                    *places.slots[&carrier].carried() = Some(self.flight(request));
+                    places.carriers.push(carrier);
+                }
+                None => later.requests.push(request),
+            },
+            Output::Ask(key, created, seal) => {
+                let direct = self.direct.as_ref().expect("only a session with direct hand-over reads seals");
+                let asked = Asked { key: &key, created, address: seal.address, hash: seal.hash };
+                let question = direct.ask(self.kv.known().cluster(), &asked, Arc::downgrade(&watcher()));
+                places.questions.insert(key, question);
+            }
+            Output::Unask(key) => drop(places.questions.remove(&key)),
+            Output::Tell(id, news) => {
+                let Some(slot) = places.slots.get(&id).cloned() else { return };
+                match news {
+                    News::Ended(End::KeyGone) => self.doubt_lease(),
+                    News::Forgotten => drop(places.slots.remove(&id)),
+                    _ => {}
+                }
+                slot.status().hear(news);
+                if later.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &slot)) {
+                    later.woken.push(slot);
+                }
+            }
+            Output::EndLease(loss) => {
+                places.lease.end(loss);
+                later.loss = Some((places.lease.clone(), loss));
+            }
+        }
+    }
+
+    fn finish_report(self: &Arc<Self>, Later { woken, requests, loss }: Later) {
+        if let Some((lease, loss)) = loss {
+            if loss == Loss::Rewound {
+                lease.disown();
+            }
+            self.check_lease();
+        }
+        requests.into_iter().for_each(|request| self.launch(self.flight(request)));
+        for slot in woken {
+            if slot.status().is_forgotten {
+                self.relieve(&slot);
+            }
+            slot.changed.notify_waiters();
+        }
+    }
+
+    fn new_places(&self, lease: &Arc<Lease>) -> Places {
+        let (fence_key, fence_value, is_direct) = (self.fence_key(lease.id), self.fence_value(), self.direct.is_some());
+        let terms = Terms { lease: lease.id, fence_key, fence_value, is_direct, limits: Limits::USUAL };
+        let (slots, questions, given_up, carrier, carriers) = Default::default();
+        let engine = Engine::new(terms, self.numbers.clone());
+        Places { lease: lease.clone(), engine, slots, questions, given_up, carrier, carriers }
+    }
+
+    /// After a panic under the mutex, the engine cannot be trusted, and the session ends.
+    fn driver_state(&self) -> MutexGuard<'_, DriverState> {
+        self.driver.state.lock().unwrap_or_else(|poisoned| {
+            self.closing.cancel();
+            poisoned.get_ref().places.iter().for_each(|places| places.lease.end(Loss::Closed));
+            poisoned.into_inner()
+        })
+    }
+
+    /// Returns the keys that were left when the session was closed, and how long etcd keeps them without a revocation.
+    pub(super) fn take_orphans(&self) -> Option<(Vec<Key>, Duration)> {
+        self.driver_state().orphans.take().map(|(keys, expiry)| (keys, Deadline(expiry).remaining()))
+    }
+}
+
+impl Watcher for Core {
+    fn tell(self: Arc<Self>, notice: &Notice) {
+        self.report(|Places { engine, .. }| match notice {
+            Notice::Covered { key, from } => engine.watching(key, *from),
+            Notice::Changed { deleted } => deleted.iter().for_each(|(key, at)| engine.deleted(key, *at)),
+            Notice::Denied { key, reason } => engine.denied(key, reason),
+            Notice::Receipt { key, created } => engine.receipt(key, *created),
+        });
+        if let Notice::Denied { key, reason } = notice {
+            let key = String::from_utf8_lossy(key);
+            tracing::warn!(key = &*printable(&key), reason = &*printable(reason), "a key of a lock cannot be watched");
+        }
+    }
+}
+
+/// Sweeps, and releases the places that nobody has taken over, until the session closes.
+pub(super) async fn run(core: Arc<Core>) {
+    let (mut timer, mut is_set) = (pin!(sleep(SWEEP)), false);
+    loop {
+        tokio::select! {
+            () = core.closing() => return,
+            () = core.driver.wake.notified() => {
+                core.report(|places| {
+                    let given_up = take(&mut places.given_up).into_values().flatten();
+                    given_up.for_each(|slot| places.engine.release(slot.id, &slot.key, HandOver::AtOnce));
+                });
+            }
+            () = &mut timer, if is_set => {
+                (is_set, core.driver_state().is_sweeping) = (false, false);
+                let carriers = core.report(|Places { engine, carriers, slots, .. }| {
+                    engine.sweep();
+                    carriers.drain(..).filter_map(|id| slots.get(&id).cloned()).collect::<Vec<_>>()
+                });
+                carriers.iter().flatten().for_each(|slot| core.relieve(slot));
+            }
+        }
+        if core.driver_state().is_sweeping && !replace(&mut is_set, true) {
+            timer.as_mut().reset(Instant::now() + SWEEP);
+        }
+    }
+}

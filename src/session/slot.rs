@@ -1,0 +1,183 @@
+//! Where the caller of a place reads what the engine has said about it, without the engine's mutex.
+
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::direct::handover::{OVERDUE, SealedKey};
+use super::lease::Lease;
+use crate::clock::{Moment, nap};
+use crate::engine::messages::{Deletion, End, News, PlaceId, Reply, Request, Wish};
+use crate::error::{Error, Loss};
+use crate::name::{Key, Revision};
+
+/// How often a guard asks why its key is gone. The reason is known after the next renewal, or after half a second.
+const REASON_TICK: Duration = Duration::from_millis(20);
+
+pub(crate) struct Slot {
+    pub(super) id: PlaceId,
+    pub(crate) key: Key,
+    pub(crate) wish: Wish,
+    pub(crate) lease: Arc<Lease>,
+    pub(super) taken: Instant,
+    pub(super) status: Mutex<Status>,
+    pub(super) changed: Notify,
+    /// The request that its caller polls, which saves two wake-ups of tasks.
+    pub(super) carried: Mutex<Option<Flight>>,
+}
+
+/// A request on its way. It has no timer, because it may move to another runtime.
+pub(super) struct Flight {
+    pub(super) request: Arc<Request>,
+    pub(super) reply: Pin<Box<dyn Future<Output = Result<Reply, etcd_client::Error>> + Send>>,
+    /// Wakes the caller who has polled it.
+    pub(super) carrier: Waker,
+}
+
+/// How far a place has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    #[default]
+    Asked,
+    Queued,
+    /// The lock is not free.
+    Behind,
+    Granted,
+}
+
+/// The sum of all [`News`] about a place.
+#[derive(Default)]
+pub(crate) struct Status {
+    pub(crate) progress: Progress,
+    /// The create revision of its key: the fencing token.
+    pub(crate) created: Option<Revision>,
+    pub(crate) ended: Option<(End, Moment)>,
+    pub(crate) deletion: Option<Deletion>,
+    pub(super) is_forgotten: bool,
+    /// Why its last request has failed, or why it is refused.
+    pub(super) error: Option<Box<Error>>,
+    /// Since when etcd refuses to delete its key.
+    pub(super) refused: Option<Instant>,
+    pub(super) ahead: Option<usize>,
+    pub(super) stray: Option<Box<(Key, Revision)>>,
+    pub(super) cause: Option<&'static str>,
+    /// For direct hand-over: the secret of its key, and when it has told it.
+    pub(super) sealed: Option<Box<SealedKey>>,
+    pub(super) gave: Option<Instant>,
+    pub(super) resignation: Resignation,
+}
+
+/// Whether a leader deletes its key with a transaction of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Resignation {
+    #[default]
+    None,
+    /// The request was sent, and the hold has ended. If the key disappears, the reply to this request says why.
+    Sent,
+    Done,
+}
+
+impl Status {
+    pub(super) fn hear(&mut self, news: News) {
+        match news {
+            News::Entered { created, ahead } => (self.created, self.ahead, self.error) = (Some(created), ahead, None),
+            News::Queued => self.progress = self.progress.max(Progress::Queued),
+            News::Behind => self.progress = self.progress.max(Progress::Behind),
+            News::Stray(key, created) => self.stray = Some(Box::new((key, created))),
+            News::Granted(cause) => (self.progress, self.cause) = (Progress::Granted, self.cause.or(cause)),
+            // A guard that exists goes on. A new one has to wait.
+            News::Doubted => self.progress = Progress::Queued,
+            News::Error(error) => self.error = Some(Box::new(error)),
+            News::Gave => {
+                if let Some((sealed, created)) = self.sealed.take().zip(self.created) {
+                    self.gave = Some(Instant::now());
+                    sealed.release(created);
+                }
+            }
+            News::Ended(end) => (self.ended, self.sealed) = (Some((end, Moment::now())), None),
+            // By then, whoever got the receipt may have deleted the key.
+            News::Left(_) if self.gave.is_some_and(|gave| gave.elapsed() >= OVERDUE) => {
+                self.deletion = Some(Deletion::Confirmed);
+            }
+            News::Left(deletion) => (self.deletion, self.refused) = (self.deletion.or(Some(deletion)), None),
+            News::Forgotten => self.is_forgotten = true,
+        }
+    }
+
+    /// Returns whether the key is deleted, never existed, or is left to a lease that has ended.
+    pub(crate) fn has_left(&self) -> bool {
+        self.deletion.is_some() || self.is_forgotten
+    }
+}
+
+impl Slot {
+    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn carried(&self) -> MutexGuard<'_, Option<Flight>> {
+        self.carried.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the place still waits or holds, also by the clock.
+    pub(crate) fn stands(&self) -> bool {
+        self.lease.loss().is_none()
+            && matches!(*self.status(), Status { ended: None, resignation: Resignation::None, .. })
+    }
+
+    /// Returns why a hold has ended. Returns `None` while it lasts, or while the reason for a missing key is unknown.
+    pub(crate) fn loss(&self) -> Option<Loss> {
+        let Status { ended, resignation, .. } = *self.status();
+        match (ended, resignation) {
+            (Some((End::Released, _)), _) | (Some((End::KeyGone, _)), Resignation::Done) => Some(Loss::Released),
+            (Some((End::KeyGone, since)), Resignation::None) => self.lease.explain(since),
+            _ => self.lease.loss(),
+        }
+    }
+
+    pub(crate) fn resigns(&self, resignation: Resignation) {
+        self.status().resignation = resignation;
+        self.changed.notify_waiters();
+    }
+
+    /// Completes when the hold has ended.
+    pub(crate) async fn ended(&self) {
+        self.until(|| (!self.stands()).then_some(())).await;
+    }
+
+    /// Completes when the reason for the end of the hold is known.
+    pub(crate) async fn lost(&self) -> Loss {
+        self.until(|| self.loss()).await
+    }
+
+    /// Asks `question` whenever it is polled, whenever something changes, and every 250 ms. The interval is needed
+    /// because timers stop while the machine sleeps, and the clock does not. After the end of the hold, only the reason
+    /// is missing, and the question is asked more often.
+    pub(crate) async fn until<T>(&self, question: impl Fn() -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            let remaining = self.lease.deadline().remaining().max(Duration::from_millis(1));
+            let tick = nap(if self.stands() { remaining } else { remaining.min(REASON_TICK) });
+            let over = self.lease.loss().is_some();
+            let mut something = pin!(async {
+                tokio::select! {
+                    () = changed => {}
+                    () = tick => {}
+                    () = self.lease.over(), if !over => {}
+                }
+            });
+            let answer = poll_fn(|context| match question() {
+                Some(answer) => Poll::Ready(Some(answer)),
+                None => something.as_mut().poll(context).map(|()| None),
+            });
+            if let Some(answer) = answer.await {
+                return answer;
+            }
+        }
+    }
+}
