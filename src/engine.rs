@@ -66,7 +66,7 @@ impl Engine {
         Self { common: Common::new(terms, numbers), queues, changed, stalled, unswept }
     }
 
-    /// Takes a new place. Once it has a key, `fill` returns the value for it, and a revision that etcd has reached.
+    /// Takes a new place. `fill` gets the name of its key, and returns its value and a revision that etcd has reached.
     pub(crate) fn acquire(&mut self, wish: &Wish, fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision)) -> (PlaceId, Key) {
         let prefix = wish.name.prefix().as_bytes();
         if !self.queues.contains_key(prefix) {

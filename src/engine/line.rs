@@ -114,7 +114,7 @@ impl Line {
         self.complete.iter_mut().filter(|span| span.until == created - 1).for_each(|span| span.until = created);
     }
 
-    /// Forgets everything but the session's own keys, and that these were ever seen.
+    /// Keeps only the session's own keys, and marks them as unseen.
     pub(super) fn forget(&mut self, is_own: impl Fn(&Key) -> bool) {
         self.rows.iter_mut().for_each(|row| row.retain(|(_, key), _| is_own(key)));
         self.index.retain(|key, _| is_own(key));

@@ -92,7 +92,7 @@ pub(crate) enum News {
         created: Revision,
         ahead: Option<usize>,
     },
-    /// It may share the queue with those who were there.
+    /// It waits, and no other kind of lock has turned it away.
     Queued,
     /// The lock is not free.
     Behind,

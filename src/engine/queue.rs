@@ -80,7 +80,7 @@ struct Place {
     may_exist: bool,
     /// A request that creates its key may still be on its way.
     may_reappear: bool,
-    /// Its key may be deleted by others than a request that is waited for.
+    /// Its key may be deleted by somebody else, or by a request that nobody waits for.
     may_vanish: bool,
 }
 
@@ -115,7 +115,7 @@ struct Facts {
     as_of: Revision,
     /// A key that may be on the session's lease was gone at this revision. The lease may have ended then.
     alarm: Revision,
-    /// Both of these for keys that were handed over. They concern only candidates.
+    /// Like `as_of` and `alarm`, for keys that were handed over. They concern only candidates.
     given: Revision,
     /// The lease had a key at this revision.
     alive: Revision,

@@ -49,7 +49,7 @@ impl<'a> Value<'a> {
         Self { identity: identity.into(), kind, weight, capacity, since: None, member: None, direct: None, seal: None }
     }
 
-    /// `None` for another client's. That of a member has a line for this, and what the member has to say follows.
+    /// Parses the first line, which a member's own value follows. Returns `None` for another client's value.
     pub(crate) fn parse(value: &'a [u8]) -> Option<Self> {
         serde_json::from_slice(value.split(|byte| *byte == b'\n').next()?).ok()
     }

@@ -1,7 +1,7 @@
 //! Takes the engine's requests to etcd, and its replies back.
 //!
 //! 1. A caller polls the first request of its own `lock` or `unlock`. A task takes that request over if it fails, if it
-//!    is slow, or if the caller stops polling. Tasks also send all other requests.
+//!    has no answer at the next sweep, or if the caller stops polling. Tasks send all other requests.
 //! 2. No request is dropped before its time limit, because a connection ends after some 1,000 unwanted answers.
 //! 3. The engine repeats a request as soon as it hears of a failure. So the delay between retries comes before that.
 

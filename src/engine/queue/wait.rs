@@ -3,8 +3,8 @@
 //! 1. Whoever is behind a place that waits has to wait, too, in every kind of lock. So only the first place of the
 //!    session that waits needs lists and watches.
 //! 2. That place holds when the line has all keys that it waits for, these leave room, and its own key surely exists.
-//! 3. A watch for a waiter begins at the present revision, because etcd serves others only every 100 ms. If it begins
-//!    after its key was last seen, a read closes the gap.
+//! 3. A watch for a waiter begins at the present revision, because etcd serves watches of the past only every 100 ms.
+//!    If it begins after its key was last seen, a read closes the gap.
 //! 4. One watch for each lane covers all keys of the session. A short hold needs none.
 
 use std::collections::btree_map::Entry;

@@ -93,3 +93,20 @@ async fn delete_remaining(core: &Core, keys: &[(Key, Revision)]) -> Result<(), e
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::FakeEtcd;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_key_of_a_giver_is_not_deleted_if_it_was_created_anew() {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(60)).await.unwrap();
+        let guard = session.mutex("name").lock().await.unwrap();
+        for (created, stays) in [(guard.token().0 - 1, true), (guard.token().0, false)] {
+            delete_remaining(session.core(), &[(guard.key().as_bytes().into(), created)]).await.unwrap();
+            assert_eq!(guard.verify().await.is_ok(), stays);
+        }
+    }
+}
