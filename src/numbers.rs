@@ -15,14 +15,12 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::lock::Mutex;
+use crate::lock::queue_handle::ANSWER;
 use crate::name::Name;
 use crate::retry;
 use crate::session::Session;
 use crate::session::list_watch::ListWatch;
 use etcd_client::{GetOptions, KeyValue};
-
-/// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
-const ANSWER: Duration = Duration::from_secs(1);
 
 /// The numbers from 0 to `count - 1`, each for one holder at a time: node ids, GPUs, ports, licences.
 ///

@@ -163,3 +163,26 @@ fn a_hand_off_between_candidates_of_one_session_needs_no_read() {
     play(&mut world, &[Release(0, AtOnce), Advance(0), Watch(0, 0, 0), Advance(0)]);
     assert!(world.holds(1) && world.packets.is_empty());
 }
+
+/// The lists of the first waiter do not reach the second one.
+#[test]
+fn every_waiter_hears_of_a_deletion_that_no_watch_saw() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
+    play(&mut world, &[Sweep(1); 3]);
+    play(&mut world, &[Break(1), Mend(1), Mend(1), Advance(1), Advance(1), DeleteKey(3)]);
+    world.calm_down();
+    assert!(world.tasks[3].place.is_none());
+}
+
+/// A session has found a rewind and queues again, while its old watch stream still reports.
+#[test]
+fn a_deletion_of_the_former_history_lets_nobody_hold() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
+    play(&mut world, &[Save, Release(1, AtOnce)]);
+    world.calm_down();
+    let (holder, at) = (world.etcd.store.live.keys().next().unwrap().clone(), world.etcd.store.revision);
+    play(&mut world, &[Restore, Acquire(1, Try), Advance(0), Advance(0), Expire(0), Renew(1)]);
+    play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0)]);
+    world.report(1, |engine| engine.deleted(&holder, at));
+    assert!(!world.holds(1));
+}

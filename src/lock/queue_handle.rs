@@ -27,7 +27,7 @@ use crate::session::slot::Progress;
 pub(crate) type Waiting = Option<Box<dyn Wait>>;
 
 /// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
-pub(super) const ANSWER: Duration = Duration::from_secs(1);
+pub(crate) const ANSWER: Duration = Duration::from_secs(1);
 
 /// Waits for a hold, and may exchange the place for another one meanwhile.
 pub(crate) trait Wait: Send + Sync {
