@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
@@ -53,6 +53,8 @@ pub(crate) struct QueueHandle {
 #[derive(Debug, Default)]
 pub(crate) struct QueueView {
     name: OnceLock<Arc<Name>>,
+    /// Thousands of waiters with the same wish share it.
+    wish: Mutex<Weak<Wish>>,
     /// The last call has met others, so a try lists first.
     contended: AtomicBool,
     /// Withdraws the session's request for revocation when it is dropped.
@@ -104,7 +106,7 @@ impl QueueHandle {
         let patience = if self.view.contended.load(Ordering::Relaxed) { Patience::TryAfterList } else { Patience::Try };
         let mut claim = self.claim(rule, value, patience)?;
         let is_free = claim.reach_within(Progress::Granted, self.session.core().call_limit).await?;
-        Ok(if is_free { Some(self.grant(claim)) } else { self.not_free() })
+        Ok(if is_free { Some(self.grant(*claim)) } else { self.not_free() })
     }
 
     /// The direct children of the queue, oldest first.
@@ -127,8 +129,15 @@ impl QueueHandle {
         Value { since, ..Value::new(self.session.identity(), rule) }.to_bytes()
     }
 
-    pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, patience: Patience) -> Result<Claim> {
-        Ok(Claim::new(&self.session, Wish { name: self.name()?, rule, patience, value: value.into() }))
+    pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, patience: Patience) -> Result<Box<Claim>> {
+        let mut last = self.view.wish.lock().unwrap_or_else(PoisonError::into_inner);
+        let wish = match last.upgrade() {
+            Some(last) if (last.rule, last.patience, &*last.value) == (rule, patience, &value) => last,
+            _ => Arc::new(Wish { name: self.name()?, rule, patience, value: value.into() }),
+        };
+        *last = Arc::downgrade(&wish);
+        drop(last);
+        Ok(Box::new(Claim::new(&self.session, wish)))
     }
 
     pub(super) fn grant<G: Grant>(&self, claim: Claim) -> G {

@@ -147,7 +147,7 @@ impl QueueHandle {
         Ok(self.ticket(self.claim(rule, value, Patience::Wait)?))
     }
 
-    fn ticket<G>(&self, claim: Claim) -> Ticket<G> {
-        Ticket { waiting: self.new_waiting(), claim: Some(Box::new(claim)), queue: self.clone(), granted: PhantomData }
+    fn ticket<G>(&self, claim: Box<Claim>) -> Ticket<G> {
+        Ticket { waiting: self.new_waiting(), claim: Some(claim), queue: self.clone(), granted: PhantomData }
     }
 }

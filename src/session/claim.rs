@@ -24,7 +24,7 @@ const SHORTEST: Duration = Duration::from_millis(100);
 /// Dropping it gives its place up.
 pub(crate) struct Claim {
     session: Session,
-    wish: Wish,
+    wish: Arc<Wish>,
     slot: Option<Arc<Slot>>,
     /// The lease under which it has last been in the queue, until it has reported that loss.
     lost: Option<i64>,
@@ -35,7 +35,7 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// Makes no request.
-    pub(crate) fn new(session: &Session, wish: Wish) -> Self {
+    pub(crate) fn new(session: &Session, wish: Arc<Wish>) -> Self {
         let waiting = Waiting::new(wish.rule.kind, wish.name.as_str(), session.identity());
         let slot = session.core().take_over(&wish);
         let claim = Self { session: session.clone(), wish, slot, lost: None, stray: None, waiting };

@@ -48,7 +48,7 @@ pub(crate) enum Caller {
 
 impl Core {
     /// Takes a new place. Returns `None` if the lease has ended. The caller has to [wait](Self::wait) next.
-    pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Wish) -> Option<Arc<Slot>> {
+    pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Option<Arc<Slot>> {
         self.report_under(Some(lease), |places| {
             let mut sealed = None;
             let (id, key) = places.engine.acquire(wish, |key| {
@@ -79,7 +79,7 @@ impl Core {
 
     /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
     pub(super) fn give_up(self: &Arc<Self>, slot: &Arc<Slot>) {
-        let Wish { name, rule, patience, .. } = &slot.wish;
+        let Wish { name, rule, patience, .. } = &*slot.wish;
         if *patience != Patience::Wait || !rule.hands_over() || slot.status().progress == Progress::Granted {
             return self.release(slot, HandOver::AtOnce, Caller::Leaves);
         }
@@ -177,7 +177,7 @@ impl Core {
             Output::Unwatch(key) => self.watches.unwatch(&key, &watcher()),
             Output::Send(request) => match places.carrier.take_if(|carrier| *carrier == request.place) {
                 Some(carrier) => {
-                    *places.slots[&carrier].carried() = Some(self.flight(request));
+                    *places.slots[&carrier].carried() = Some(Box::new(self.flight(request)));
                     places.carriers.push(carrier);
                 }
                 None => later.requests.push(request),

@@ -55,7 +55,7 @@ impl Core {
         drop(carried);
         match reply {
             Ok(reply) if self.watches_this_history() => self.deliver(&flight.request, reply),
-            failed => self.launch(Flight { reply: Box::pin(ready(failed)), ..flight }),
+            failed => self.launch(Flight { reply: Box::pin(ready(failed)), ..*flight }),
         }
         Poll::Ready(())
     }
@@ -65,7 +65,7 @@ impl Core {
         let carried = slot.carried().take();
         if let Some(flight) = carried {
             flight.carrier.wake_by_ref();
-            self.launch(flight);
+            self.launch(*flight);
         }
     }
 

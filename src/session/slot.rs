@@ -22,13 +22,13 @@ const REASON_TICK: Duration = Duration::from_millis(20);
 pub(crate) struct Slot {
     pub(super) id: PlaceId,
     pub(crate) key: Key,
-    pub(crate) wish: Wish,
+    pub(crate) wish: Arc<Wish>,
     pub(crate) lease: Arc<Lease>,
     pub(super) taken: Instant,
     pub(super) status: Mutex<Status>,
     pub(super) changed: Notify,
     /// The request that its caller polls, which saves two wake-ups of tasks.
-    pub(super) carried: Mutex<Option<Flight>>,
+    pub(super) carried: Mutex<Option<Box<Flight>>>,
 }
 
 /// A request on its way. It has no timer, because it may move to another runtime.
@@ -120,7 +120,7 @@ impl Slot {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn carried(&self) -> MutexGuard<'_, Option<Flight>> {
+    pub(super) fn carried(&self) -> MutexGuard<'_, Option<Box<Flight>>> {
         self.carried.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
