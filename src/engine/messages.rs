@@ -158,8 +158,8 @@ pub(crate) enum Op {
     Fence,
     /// Lists the whole queue, to find out which kind of lock came first.
     Vet,
-    /// Lists the newest keys that were created up to `until`.
-    List { until: Revision, limit: usize },
+    /// Lists the newest keys that were created up to `until`. Without values, etcd 3.7 reads only its index.
+    List { until: Revision, limit: usize, values: bool },
     /// Lists the session's own keys in a lane.
     Check(Lane),
     /// Deletes keys, and rewrites the fence if asked to.

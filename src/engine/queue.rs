@@ -111,6 +111,8 @@ enum Step {
 struct Facts {
     /// How many keys the queue had when it was last listed.
     length: usize,
+    /// An exclusive place has held, and the queue was long whenever a place entered since. So it has kept its kind.
+    is_familiar: bool,
     /// The keys that the line lacks are known to be gone at this revision.
     as_of: Revision,
     /// A key that may be on the session's lease was gone at this revision. The lease may have ended then.

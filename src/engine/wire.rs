@@ -36,7 +36,7 @@ impl Request {
             Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
             Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
             Op::Vet => get(GetOptions::new().with_prefix()),
-            Op::List { until, limit } => get(self
+            Op::List { until, limit, .. } => get(self
                 .range(*limit)
                 .with_max_create_revision(*until)
                 .with_sort(SortTarget::Create, SortOrder::Descend)),
@@ -123,7 +123,7 @@ impl Request {
 
     /// The values of candidates decide nothing, and may be large.
     fn reads_values(&self) -> bool {
-        self.rule.kind != Kind::Election
+        self.rule.kind != Kind::Election && !matches!(self.op, Op::List { values: false, .. })
     }
 
     fn range(&self, limit: usize) -> GetOptions {

@@ -129,6 +129,7 @@ impl Queue {
         }
         let Some(listing) = listing else { return };
         self.facts.length = listing.length;
+        self.facts.is_familiar &= listing.length > common.terms.limits.list;
         // In key order, a list that was cut off does not say who is next.
         if listing.cut.is_none() {
             self.learn(common, rule, listing, Span { since: 0, until: at });

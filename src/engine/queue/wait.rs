@@ -48,6 +48,7 @@ impl Queue {
                     if rule.is_exclusive() {
                         // A place that has entered right after it needs no list.
                         self.line.extend(created);
+                        self.facts.is_familiar = rule.hands_over();
                     }
                     self.waits.open_lists = 0;
                     common.tell(id, News::Granted(self.facts.cause));
@@ -59,7 +60,7 @@ impl Queue {
                 Outlook::Blocked { by, is_enough } => self.follow(common, (created, id), &by, is_enough),
                 // One list serves all places that wait by now.
                 Outlook::Unknown if self.waits.places.len() > 1 && self.line.complete_for(rule).until < created - 1 => {
-                    self.read(common, id, Op::List { until: Revision::MAX, limit: ALL });
+                    self.read(common, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
                 }
                 Outlook::Unknown => self.list(common, (created, id)),
             }
@@ -151,11 +152,10 @@ impl Queue {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
         let limit = self.places[&id].rule.permits as usize + 3 + self.places.len() - self.waits.places.len();
-        self.read(
-            common,
-            id,
-            Op::List { until, limit: limit.saturating_mul(4_usize.saturating_pow(self.waits.open_lists)) },
-        );
+        let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.open_lists));
+        // Values tell kinds, weights and seals.
+        let values = !self.facts.is_familiar || !self.places[&id].rule.is_exclusive() || common.terms.is_direct;
+        self.read(common, id, Op::List { until, limit, values });
     }
 
     fn read(&mut self, common: &mut Common, id: PlaceId, op: Op) {

@@ -167,9 +167,9 @@ impl World {
                 assert!(!place.is_doubted, "task {t} stays in doubt");
                 let has_room =
                     || self.has_room(place, &self.etcd.store.live, |record| Some(record.created) < place.created);
-                // The list of a candidate has no weights, so its keys fill a semaphore of the same session and name.
+                // Other kinds may list without weights. Then each key fills a semaphore of the same session and name.
                 let is_neighbour =
-                    |other: &Task| other.session == self.tasks[t].session && other.wish.rule.kind == Kind::Election;
+                    |other: &Task| other.session == self.tasks[t].session && other.wish.rule.permits == 1;
                 let lacks_weights = self.tasks[t].wish.rule.permits > 1 && self.tasks.iter().any(is_neighbour);
                 let may_wait = || place.patience == Patience::Wait && place.is_behind && (lacks_weights || !has_room());
                 assert!(place.is_granted || may_wait(), "task {t} waits for nothing, or does not know that it waits");
