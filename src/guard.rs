@@ -15,9 +15,8 @@ use crate::engine::messages::Deletion;
 use crate::error::{Loss, Result};
 use crate::session::Session;
 use crate::session::claim::Claim;
-use crate::session::driver::Caller;
 use crate::session::lease::Lease;
-use crate::session::slot::{Slot, Status};
+use crate::session::place_view::{PlaceView, Status};
 use crate::telemetry::Holding;
 use crate::token::FencingToken;
 use etcd_client::{Compare, CompareOp, Txn, TxnResponse};
@@ -68,7 +67,7 @@ pub struct Guard {
 
 /// The state that a guard shares with its `Lost` futures and with other guards of the same hold.
 struct Hold {
-    slot: Arc<Slot>,
+    place: Arc<PlaceView>,
     token: FencingToken,
     key: Box<str>,
     /// How many guards share this hold. The last one releases it. Zero if the hold was released without them.
@@ -83,10 +82,10 @@ struct Hold {
 impl Guard {
     /// Creates the guard of a place that holds.
     pub(crate) fn of(claim: Claim) -> Self {
-        let (session, slot, token, holding) = claim.into_hold();
-        let key = String::from_utf8_lossy(&slot.key).into();
+        let (session, place, token, holding) = claim.into_hold();
+        let key = String::from_utf8_lossy(&place.key).into();
         let (guards, writes) = (AtomicUsize::new(1), Mutex::new(Some(0)));
-        let hold = Hold { slot, token, key, guards, writes, holding };
+        let hold = Hold { place, token, key, guards, writes, holding };
         Self { hold: Arc::new(hold), session, left: AtomicBool::new(false) }
     }
 
@@ -106,26 +105,26 @@ impl Guard {
     /// Returns the name of the lock, without the session's namespace.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.hold.slot.wish.name.as_str()
+        self.hold.place.wish.name.as_str()
     }
 
     /// Returns the id of the lease to which the key is attached.
     #[must_use]
     pub fn lease(&self) -> i64 {
-        self.hold.slot.lease.id
+        self.hold.place.lease.id
     }
 
     /// Returns whether you hold the lock: true until the hold is lost or its deadline passes. Makes no request.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        self.hold.slot.stands()
+        self.hold.place.stands()
     }
 
     /// Returns the time until which the lease cannot expire. Each renewal moves it. Once the hold is lost, it is in the
     /// past.
     #[must_use]
     pub fn deadline(&self) -> Deadline {
-        if self.is_valid() { self.hold.slot.lease.deadline() } else { Deadline(self.hold.slot.lease.sent()) }
+        if self.is_valid() { self.hold.place.lease.deadline() } else { Deadline(self.hold.place.lease.sent()) }
     }
 
     /// Completes when the hold has ended, and returns the reason: [`Loss::Released`] after an unlock.
@@ -234,41 +233,41 @@ impl Guard {
         if !self.is_valid() {
             return Err(self.lost().await.into());
         }
-        if !self.leave(Caller::Waits) {
+        if !self.leave() {
             return Ok(());
         }
-        let (core, slot) = (self.session.core(), self.slot());
-        core.wait(slot, Status::has_left).await;
-        if slot.status().deletion == Some(Deletion::Confirmed) {
+        let (core, place) = (self.session.core(), self.place());
+        place.wait(Status::has_left).await;
+        if place.status().deletion == Some(Deletion::Confirmed) {
             return Ok(());
         }
         let gone = Moment::now();
         core.doubt_lease();
-        Err(Box::pin(slot.until(|| slot.lease.explain(gone))).await.into())
+        Err(Box::pin(place.until(|| place.lease.explain(gone))).await.into())
     }
 
     /// Returns why the hold has ended, after a reply has shown that it has.
     pub(crate) async fn why_gone(&self) -> Loss {
-        self.session.core().miss_key(self.slot());
-        self.hold.slot.lost().await
+        self.session.core().miss_key(self.place());
+        self.hold.place.lost().await
     }
 
     /// Completes when the hold has ended, even if the reason is not known yet.
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + Send + use<> {
         let hold = self.hold.clone();
-        async move { hold.slot.ended().await }
+        async move { hold.place.ended().await }
     }
 
     pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
-    pub(crate) fn slot(&self) -> &Arc<Slot> {
-        &self.hold.slot
+    pub(crate) fn place(&self) -> &Arc<PlaceView> {
+        &self.hold.place
     }
 
     pub(crate) fn held_lease(&self) -> &Arc<Lease> {
-        &self.hold.slot.lease
+        &self.hold.place.lease
     }
 
     /// Returns the condition that the hold exists, for transactions whose outcome the caller waits for.
@@ -278,14 +277,14 @@ impl Guard {
 
     /// Like dropping the guard, if others may still have a reference to it.
     pub(crate) fn abandon(&self) {
-        self.leave(Caller::Leaves);
+        self.leave();
     }
 
     /// Ends the hold if this is its last guard. Returns whether it was.
-    fn leave(&self, caller: Caller) -> bool {
+    fn leave(&self) -> bool {
         let last = !self.left.swap(true, Ordering::AcqRel) && self.hold.loses_guard();
         if last {
-            self.hold.leave(&self.session, caller);
+            self.hold.leave(&self.session);
         }
         last
     }

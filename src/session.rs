@@ -26,6 +26,7 @@ mod opening;
 pub(crate) mod own_key;
 pub(crate) mod paged_read;
 mod per_name;
+pub(crate) mod place_view;
 mod places;
 pub(crate) mod renewal;
 mod renewal_streams;
@@ -33,7 +34,6 @@ mod renewal_thread;
 mod renewal_times;
 pub(crate) mod requests;
 mod rewind_check;
-pub(crate) mod slot;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 pub(crate) mod watch;

@@ -14,7 +14,7 @@ use crate::printable::printable;
 use crate::session::claim::Claim;
 use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;
-use crate::session::slot::{Progress, Slot};
+use crate::session::place_view::{PlaceView, Progress};
 use etcd_client::KeyValue;
 
 /// The parts of the session's own keys where the requests and the answers are stored.
@@ -111,7 +111,7 @@ impl Candidacy {
             if claim.has_reached(Progress::Granted) {
                 return Ok(());
             }
-            let place = claim.slot().expect("it is in the queue").clone();
+            let place = claim.place().expect("it is in the queue").clone();
             let next = tokio::select! {
                 biased;
                 () = claim.wait(Progress::Granted) => continue,
@@ -125,7 +125,7 @@ impl Candidacy {
     }
 
     /// A new place, at the back, once the leader wants that.
-    async fn give_way(&mut self, queue: &QueueHandle, place: &Slot) -> Claim {
+    async fn give_way(&mut self, queue: &QueueHandle, place: &PlaceView) -> Claim {
         loop {
             if let Some(next) = &mut self.next {
                 match next.reach(Progress::Queued).await {
@@ -143,7 +143,7 @@ impl Candidacy {
     }
 
     /// Answers, until there is a place to give way to.
-    async fn listen(&mut self, queue: &QueueHandle, place: &Slot) -> Result<()> {
+    async fn listen(&mut self, queue: &QueueHandle, place: &PlaceView) -> Result<()> {
         let (core, name) = (queue.session().core(), queue.name()?);
         let prefix = name.beside(REQUESTS);
         let requests = self.requests.get_or_insert_with(|| ListWatch::over_prefix(core, prefix.clone()));
@@ -212,7 +212,7 @@ mod tests {
             let (client, session) =
                 (etcd.client().await.unwrap(), etcd.session(Duration::from_secs(60)).await.unwrap());
             let term = session.election("e").campaign("").await.unwrap();
-            let (queue, claim) = (QueueHandle::new(&session, "e"), Claim::new(&session, term.slot().wish.clone()));
+            let (queue, claim) = (QueueHandle::new(&session, "e"), Claim::new(&session, term.place().wish.clone()));
             Self { etcd, client, queue, claim, candidacy: Candidacy::default(), _term: term }
         }
 
@@ -235,7 +235,7 @@ mod tests {
         /// that it has now.
         async fn answer(&mut self) -> Option<Answer> {
             self.claim.reach(Progress::Queued).await.unwrap();
-            let place = self.claim.slot().unwrap().clone();
+            let place = self.claim.place().unwrap().clone();
             tokio::select! {
                 _ = self.candidacy.listen(&self.queue, &place) => panic!("nobody has to move yet"),
                 () = sleep(Duration::from_secs(1)) => {}

@@ -25,7 +25,7 @@ use crate::session::Core;
 use crate::session::list_watch::{ListWatch, wait_deleted};
 use crate::session::own_key::OwnKey;
 use crate::session::paged_read::Read;
-use crate::session::slot::Resignation;
+use crate::session::place_view::Resignation;
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
 
 impl Leadership {
@@ -211,7 +211,7 @@ impl Transfer<'_> {
 
     /// Resigns, if the successor's key still exists. A task completes the request.
     async fn go(&self, heir: Waiter) -> Result<()> {
-        let (core, slot) = (self.term.session().core(), self.term.slot().clone());
+        let (core, place) = (self.term.session().core(), self.term.place().clone());
         let leave = Leave {
             core: core.clone(),
             own: (Key::from(self.term.key().as_bytes()), self.term.token().0),
@@ -219,23 +219,23 @@ impl Transfer<'_> {
         };
         let (done, outcome) = oneshot::channel();
         let ending = Ending::of(self.term);
-        slot.resigns(Resignation::Sent);
+        place.resigns(Resignation::Sent);
         core.spawn(async move {
             let gone = tokio::select! {
                 gone = leave.send() => gone,
-                () = slot.lease.over() => Gone::Before,
+                () = place.lease.over() => Gone::Before,
             };
             match gone {
                 Gone::Over => {
-                    slot.resigns(Resignation::Done);
-                    leave.core.miss_key(&slot);
+                    place.resigns(Resignation::Done);
+                    leave.core.miss_key(&place);
                 }
                 Gone::Before => {
-                    leave.core.miss_key(&slot);
-                    slot.resigns(Resignation::None);
+                    leave.core.miss_key(&place);
+                    place.resigns(Resignation::None);
                 }
                 Gone::NoHeir | Gone::Unheard(_) => {
-                    slot.resigns(Resignation::Done);
+                    place.resigns(Resignation::Done);
                     ending.abandon();
                 }
             }

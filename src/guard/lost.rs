@@ -38,7 +38,7 @@ impl Future for Lost {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Loss> {
         let Self { holds, waiting } = &mut *self;
         let waiting = waiting.get_or_insert_with(|| {
-            let lost = |hold: Arc<Hold>| Box::pin(async move { hold.slot.lost().await });
+            let lost = |hold: Arc<Hold>| Box::pin(async move { hold.place.lost().await });
             Box::pin(any(holds.iter().cloned().map(lost).collect()))
         });
         waiting.as_mut().poll(context)

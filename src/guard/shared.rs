@@ -7,7 +7,6 @@ use super::{Guard, Hold};
 use crate::engine::messages::HandOver;
 use crate::error::Loss;
 use crate::session::Session;
-use crate::session::driver::Caller;
 
 impl Hold {
     /// Counts one guard less. Returns whether it was the last.
@@ -32,12 +31,12 @@ impl Hold {
     }
 
     /// Ends the hold, and has its key deleted.
-    pub(super) fn leave(&self, session: &Session, caller: Caller) {
-        let Self { slot, holding, writes, .. } = self;
+    pub(super) fn leave(&self, session: &Session) {
+        let Self { place, holding, writes, .. } = self;
         let writes = writes.lock().unwrap_or_else(PoisonError::into_inner).take();
         let hand_over = if writes == Some(0) { HandOver::AtOnce } else { HandOver::AfterDeletion };
-        session.core().release(slot, hand_over, caller);
-        let loss = slot.loss().unwrap_or(Loss::Deleted);
+        session.core().release(place, hand_over);
+        let loss = place.loss().unwrap_or(Loss::Deleted);
         holding.ended(Some(loss).filter(|loss| *loss != Loss::Released));
     }
 }
@@ -54,7 +53,7 @@ impl Ending {
     pub(crate) fn abandon(self) {
         let Self(hold, session) = self;
         if hold.guards.swap(0, Ordering::AcqRel) > 0 {
-            hold.leave(&session, Caller::Leaves);
+            hold.leave(&session);
         }
     }
 }
@@ -70,7 +69,7 @@ impl LastHold {
 
     /// Returns one more guard of this hold, if it is still held.
     pub(crate) fn share(&self, session: &Session) -> Option<Guard> {
-        let hold = self.0.upgrade().filter(|hold| hold.slot.stands())?;
+        let hold = self.0.upgrade().filter(|hold| hold.place.stands())?;
         let counted = |guards| if guards == 0 { None } else { Some(guards + 1) };
         hold.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, counted).ok()?;
         Some(Guard { hold, session: session.clone(), left: AtomicBool::new(false) })

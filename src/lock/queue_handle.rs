@@ -21,7 +21,7 @@ use crate::queue::waiter::Waiter;
 use crate::session::Session;
 use crate::session::claim::Claim;
 use crate::session::paged_read::Read;
-use crate::session::slot::Progress;
+use crate::session::place_view::Progress;
 
 /// A way to wait for a hold that does more than to wait: `None` for plain waiting.
 pub(crate) type Waiting = Option<Box<dyn Wait>>;

@@ -14,7 +14,7 @@ use crate::error::{Error, Loss, Result};
 use crate::guard::Guard;
 use crate::session::claim::Claim;
 use crate::session::paged_read::Read;
-use crate::session::slot::Progress;
+use crate::session::place_view::Progress;
 
 const SPENT: &str = "the ticket was granted before and is spent";
 
@@ -101,9 +101,9 @@ impl<G: Grant> Ticket<G> {
     ///
     /// Cancel safe. Dropping the future has no effect.
     pub async fn position(&self) -> Result<usize> {
-        let slot = self.claim.as_ref().expect(SPENT).slot().ok_or(Error::Lost(Loss::Deleted))?;
-        let position = self.queue.list(Read::Keys).await?.iter().position(|kv| kv.key() == &*slot.key);
-        position.filter(|_| slot.stands()).ok_or_else(|| Error::Lost(slot.lease.loss().unwrap_or(Loss::Deleted)))
+        let place = self.claim.as_ref().expect(SPENT).place().ok_or(Error::Lost(Loss::Deleted))?;
+        let position = self.queue.list(Read::Keys).await?.iter().position(|kv| kv.key() == &*place.key);
+        position.filter(|_| place.stands()).ok_or_else(|| Error::Lost(place.lease.loss().unwrap_or(Loss::Deleted)))
     }
 }
 

@@ -75,7 +75,7 @@ impl RevocationRequested {
     pub(crate) fn of(guard: &Guard) -> Self {
         Self {
             core: guard.session().core().clone(),
-            name: guard.slot().wish.name.clone(),
+            name: guard.place().wish.name.clone(),
             token: guard.token(),
             lost: guard.lost(),
             waiting: Mutex::default(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::handle::Session;
-use super::slot::{Progress, Slot, Status};
+use super::place_view::{PlaceView, Progress, Status};
 use crate::engine::messages::{End, Wish};
 use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
@@ -25,7 +25,7 @@ const SHORTEST: Duration = Duration::from_millis(100);
 pub(crate) struct Claim {
     session: Session,
     wish: Arc<Wish>,
-    slot: Option<Arc<Slot>>,
+    place: Option<Arc<PlaceView>>,
     /// The lease under which it has last been in the queue, until it has reported that loss.
     lost: Option<i64>,
     /// The last predecessor that may have no lease.
@@ -37,24 +37,24 @@ impl Claim {
     /// Makes no request.
     pub(crate) fn new(session: &Session, wish: Arc<Wish>) -> Self {
         let waiting = Waiting::new(wish.rule.kind, wish.name.as_str(), session.identity());
-        let slot = session.core().take_over(&wish);
-        let claim = Self { session: session.clone(), wish, slot, lost: None, stray: None, waiting };
-        claim.slot.iter().for_each(|slot| claim.waiting.under(&slot.key));
+        let place = session.core().take_over(&wish);
+        let claim = Self { session: session.clone(), wish, place, lost: None, stray: None, waiting };
+        claim.place.iter().for_each(|place| claim.waiting.under(&place.key));
         claim
     }
 
-    pub(crate) fn slot(&self) -> Option<&Arc<Slot>> {
-        self.slot.as_ref()
+    pub(crate) fn place(&self) -> Option<&Arc<PlaceView>> {
+        self.place.as_ref()
     }
 
     pub(crate) fn has_reached(&self, goal: Progress) -> bool {
-        self.slot.as_ref().is_some_and(|slot| slot.stands() && slot.status().progress >= goal)
+        self.place.as_ref().is_some_and(|place| place.stands() && place.status().progress >= goal)
     }
 
     /// Waits until it has come so far. Returns `false` if it is a try, and the lock is not free. Cancel safe.
     pub(crate) async fn reach(&mut self, goal: Progress) -> Result<bool> {
         loop {
-            while self.slot.is_none() {
+            while self.place.is_none() {
                 // Boxed, because every waiter would carry this future.
                 Box::pin(self.take_place()).await?;
             }
@@ -62,17 +62,17 @@ impl Claim {
             if self.has_reached(goal) {
                 return Ok(true);
             }
-            let slot = self.slot.clone().expect("it has taken a place");
+            let place = self.place.clone().expect("it has taken a place");
             self.session.core().check_lease();
-            let Status { ended: Some((end, _)), created, .. } = *slot.status() else { continue };
+            let Status { ended: Some((end, _)), created, .. } = *place.status() else { continue };
             if end == End::NotFree {
-                self.session.core().wait(&slot, Status::has_left).await;
+                place.wait(Status::has_left).await;
             }
-            self.slot = None;
+            self.place = None;
             match end {
                 End::NotFree => return Ok(false),
-                End::Refused => return Err(slot.status().error.take().map_or(Error::Unknown, |error| *error)),
-                End::KeyGone | End::LeaseLost | End::Released => self.lost = created.map(|_| slot.lease.id),
+                End::Refused => return Err(place.status().error.take().map_or(Error::Unknown, |error| *error)),
+                End::KeyGone | End::LeaseLost | End::Released => self.lost = created.map(|_| place.lease.id),
             }
         }
     }
@@ -85,19 +85,19 @@ impl Claim {
             let now = Instant::now();
             let half = until.saturating_duration_since(now).min(self.session.core().call_limit) / 2;
             let next = if half < SHORTEST { until } else { now + half };
-            match (timeout_at(next, self.reach(goal)).await, &self.slot) {
+            match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
                 (Err(_), None) if next == until => {
                     return Err(Error::told(code::UNAVAILABLE, "the session could not get a lease in time"));
                 }
-                (Err(_), Some(slot)) if next == until => {
-                    return Err(slot.status().error.take().map_or(Error::Unknown, |error| *error));
+                (Err(_), Some(place)) if next == until => {
+                    return Err(place.status().error.take().map_or(Error::Unknown, |error| *error));
                 }
                 (Err(_), None) => {}
-                (Err(_), Some(slot)) => {
+                (Err(_), Some(place)) => {
                     self.session
                         .core()
-                        .report_under(Some(&slot.lease), |places| places.engine.hurry(slot.id, &slot.key));
+                        .report_under(Some(&place.lease), |places| places.engine.hurry(place.id, &place.key));
                 }
             }
         }
@@ -106,10 +106,10 @@ impl Claim {
     /// Waits until its present place has come so far, or has ended. Cancel safe.
     pub(crate) async fn wait(&mut self, goal: Progress) {
         let is_over = |status: &Status| status.progress >= goal || status.ended.is_some();
-        while let Some(slot) = &self.slot {
+        while let Some(place) = &self.place {
             let has_news = |status: &Status| is_over(status) || status.ahead.is_some() || status.stray.is_some();
-            self.session.core().wait(slot, has_news).await;
-            let mut status = slot.status();
+            place.wait(has_news).await;
+            let mut status = place.status();
             let (is_over, ahead, stray) = (is_over(&status), take(&mut status.ahead), take(&mut status.stray));
             drop(status);
             ahead.into_iter().for_each(|ahead| self.waiting.behind(ahead));
@@ -121,20 +121,20 @@ impl Claim {
     }
 
     /// Leaves a place that was granted to a guard.
-    pub(crate) fn into_hold(mut self) -> (Session, Arc<Slot>, FencingToken, Holding) {
-        let slot = self.slot.clone().expect("it was granted");
-        let Status { created, cause, .. } = *slot.status();
-        let (key, token) = (String::from_utf8_lossy(&slot.key), FencingToken(created.expect("a holder has a key")));
+    pub(crate) fn into_hold(mut self) -> (Session, Arc<PlaceView>, FencingToken, Holding) {
+        let place = self.place.clone().expect("it was granted");
+        let Status { created, cause, .. } = *place.status();
+        let (key, token) = (String::from_utf8_lossy(&place.key), FencingToken(created.expect("a holder has a key")));
         // If a subscriber or a recorder panics here, the claim still gives the place up.
         cause.into_iter().for_each(|cause| self.waiting.handed_over(cause));
         let holding = self.waiting.granted(self.wish.name.as_str(), self.session.identity(), &key, token);
-        self.slot = None;
-        (self.session.clone(), slot, token, holding)
+        self.place = None;
+        (self.session.clone(), place, token, holding)
     }
 
     /// Returns whether it had to wait, or did not get the lock.
     pub(crate) fn met_others(&self) -> bool {
-        self.slot.as_ref().is_none_or(|slot| slot.status().cause.is_some())
+        self.place.as_ref().is_none_or(|place| place.status().cause.is_some())
     }
 
     async fn take_place(&mut self) -> Result<()> {
@@ -142,8 +142,8 @@ impl Claim {
         if let Some(lost) = self.lost.take() {
             self.waiting.again(self.wish.name.as_str(), lost, lease.id);
         }
-        self.slot = self.session.core().acquire(&lease, &self.wish);
-        self.slot.iter().for_each(|slot| self.waiting.under(&slot.key));
+        self.place = self.session.core().acquire(&lease, &self.wish);
+        self.place.iter().for_each(|place| self.waiting.under(&place.key));
         Ok(())
     }
 
@@ -167,8 +167,8 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if let Some(slot) = &self.slot {
-            self.session.core().give_up(slot);
+        if let Some(place) = &self.place {
+            self.session.core().give_up(place);
         }
     }
 }

@@ -9,13 +9,14 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::core::Core;
 use super::direct::handover::Asked;
 use super::lease::Lease;
+use super::place_view::{PlaceView, Progress, Status};
 use super::places::{DriverState, Places};
-use super::slot::{Progress, Slot, Status};
 use super::watch::{Coverage, Notice, Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
@@ -34,21 +35,14 @@ const SLOW: Duration = Duration::from_millis(200);
 /// What is left to do when the mutex is unlocked.
 #[derive(Default)]
 struct Later {
-    woken: Vec<Arc<Slot>>,
+    woken: Vec<Arc<PlaceView>>,
     requests: Vec<Arc<Request>>,
     loss: Option<(Arc<Lease>, Loss)>,
 }
 
-/// Whether a caller waits for the deletion of its key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Caller {
-    Waits,
-    Leaves,
-}
-
 impl Core {
-    /// Takes a new place. Returns `None` if the lease has ended. The caller has to [wait](Self::wait) next.
-    pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Option<Arc<Slot>> {
+    /// Takes a new place. Returns `None` if the lease has ended.
+    pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Option<Arc<PlaceView>> {
         self.report_under(Some(lease), |places| {
             let mut sealed = None;
             let (id, key) = places.engine.acquire(wish, |key| {
@@ -61,43 +55,39 @@ impl Core {
             });
             let (wish, lease, status) =
                 (wish.clone(), lease.clone(), Mutex::new(Status { sealed, ..Status::default() }));
-            let (changed, carried) = Default::default();
-            let slot = Arc::new(Slot { id, key, wish, lease, taken: Instant::now(), status, changed, carried });
-            places.slots.insert(id, slot.clone());
-            places.carrier = Some(id);
-            slot
+            let changed = Notify::new();
+            let place = Arc::new(PlaceView { id, key, wish, lease, taken: Instant::now(), status, changed });
+            places.views.insert(id, place.clone());
+            place
         })
     }
 
     /// Ends a hold or a wait, and deletes its key.
-    pub(crate) fn release(self: &Arc<Self>, slot: &Slot, hand_over: HandOver, caller: Caller) {
-        self.report_under(Some(&slot.lease), |places| {
-            places.engine.release(slot.id, &slot.key, hand_over);
-            places.carrier = (caller == Caller::Waits).then_some(slot.id);
-        });
+    pub(crate) fn release(self: &Arc<Self>, place: &PlaceView, hand_over: HandOver) {
+        self.report_under(Some(&place.lease), |places| places.engine.release(place.id, &place.key, hand_over));
     }
 
     /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
-    pub(super) fn give_up(self: &Arc<Self>, slot: &Arc<Slot>) {
-        let Wish { name, rule, patience, .. } = &*slot.wish;
-        if *patience != Patience::Wait || !rule.hands_over() || slot.status().progress == Progress::Granted {
-            return self.release(slot, HandOver::AtOnce, Caller::Leaves);
+    pub(super) fn give_up(self: &Arc<Self>, place: &Arc<PlaceView>) {
+        let Wish { name, rule, patience, .. } = &*place.wish;
+        if *patience != Patience::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
+            return self.release(place, HandOver::AtOnce);
         }
-        self.report_under(Some(&slot.lease), |places| {
-            places.given_up.entry(name.as_str().into()).or_default().push_back(slot.clone());
+        self.report_under(Some(&place.lease), |places| {
+            places.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
         self.driver.wake.notify_one();
     }
 
     /// Returns a place for the same wish that an earlier call has just given up.
-    pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<Slot>> {
-        let fits = |slot: &Arc<Slot>| {
-            let may_be_lost = slot.status().progress == Progress::Asked && slot.taken.elapsed() > SLOW;
-            let is_same = (slot.wish.rule, slot.wish.patience) == (wish.rule, wish.patience);
+    pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<PlaceView>> {
+        let fits = |place: &Arc<PlaceView>| {
+            let may_be_lost = place.status().progress == Progress::Asked && place.taken.elapsed() > SLOW;
+            let is_same = (place.wish.rule, place.wish.patience) == (wish.rule, wish.patience);
             is_same
                 && !may_be_lost
-                && slot.status().ended.is_none()
-                && Value::asks_the_same(&slot.wish.value, &wish.value)
+                && place.status().ended.is_none()
+                && Value::asks_the_same(&place.wish.value, &wish.value)
         };
         let mut state = self.driver_state();
         let given_up = state.places.as_mut()?.given_up.get_mut(wish.name.as_str())?;
@@ -105,9 +95,9 @@ impl Core {
     }
 
     /// A reply to a transaction of the holder has shown that its key is gone.
-    pub(crate) fn miss_key(self: &Arc<Self>, slot: &Slot) {
-        let (created, at) = (slot.status().created.unwrap_or(0), self.kv.known().revision());
-        self.report_under(Some(&slot.lease), |places| places.engine.missing(&slot.key, created, at));
+    pub(crate) fn miss_key(self: &Arc<Self>, place: &PlaceView) {
+        let (created, at) = (place.status().created.unwrap_or(0), self.kv.known().revision());
+        self.report_under(Some(&place.lease), |places| places.engine.missing(&place.key, created, at));
     }
 
     /// Reports to the engine, if there is one.
@@ -143,7 +133,8 @@ impl Core {
             self.settle(places, &mut later);
             reported
         });
-        let wakes = state.places.as_ref().is_some_and(Places::needs_sweep) && !replace(&mut state.is_sweeping, true);
+        let wakes = state.places.as_ref().is_some_and(|places| places.engine.needs_sweep())
+            && !replace(&mut state.is_sweeping, true);
         drop(state);
         if wakes {
             self.driver.wake.notify_one();
@@ -160,7 +151,6 @@ impl Core {
         {
             outputs.into_iter().for_each(|output| self.obey(places, output, later));
         }
-        places.carrier = None;
     }
 
     fn obey(self: &Arc<Self>, places: &mut Places, output: Output, later: &mut Later) {
@@ -175,13 +165,7 @@ impl Core {
             Output::Watch(key) => watch(key, Scope::Key, None),
             Output::WatchOwn(prefix, after) => watch(prefix, Scope::Deletions, after),
             Output::Unwatch(key) => self.watches.unwatch(&key, &watcher()),
-            Output::Send(request) => match places.carrier.take_if(|carrier| *carrier == request.place) {
-                Some(carrier) => {
-                    *places.slots[&carrier].carried() = Some(Box::new(self.flight(request)));
-                    places.carriers.push(carrier);
-                }
-                None => later.requests.push(request),
-            },
+            Output::Send(request) => later.requests.push(request),
             Output::Ask(key, created, seal) => {
                 let direct = self.direct.as_ref().expect("only a session with direct hand-over reads seals");
                 let asked = Asked { key: &key, created, address: seal.address, hash: seal.hash };
@@ -190,15 +174,15 @@ impl Core {
             }
             Output::Unask(key) => drop(places.questions.remove(&key)),
             Output::Tell(id, news) => {
-                let Some(slot) = places.slots.get(&id).cloned() else { return };
+                let Some(place) = places.views.get(&id).cloned() else { return };
                 match news {
                     News::Ended(End::KeyGone) => self.doubt_lease(),
-                    News::Forgotten => drop(places.slots.remove(&id)),
+                    News::Forgotten => drop(places.views.remove(&id)),
                     _ => {}
                 }
-                slot.status().hear(news);
-                if later.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &slot)) {
-                    later.woken.push(slot);
+                place.status().hear(news);
+                if later.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &place)) {
+                    later.woken.push(place);
                 }
             }
             Output::EndLease(loss) => {
@@ -215,21 +199,16 @@ impl Core {
             }
             self.check_lease();
         }
-        requests.into_iter().for_each(|request| self.launch(self.flight(request)));
-        for slot in woken {
-            if slot.status().is_forgotten {
-                self.relieve(&slot);
-            }
-            slot.changed.notify_waiters();
-        }
+        requests.into_iter().for_each(|request| self.launch(request));
+        woken.iter().for_each(|place| place.changed.notify_waiters());
     }
 
     fn new_places(&self, lease: &Arc<Lease>) -> Places {
         let (fence_key, fence_value, is_direct) = (self.fence_key(lease.id), self.fence_value(), self.direct.is_some());
         let terms = Terms { lease: lease.id, fence_key, fence_value, is_direct, limits: Limits::USUAL };
-        let (slots, questions, given_up, carrier, carriers) = Default::default();
+        let (views, questions, given_up) = Default::default();
         let engine = Engine::new(terms, self.numbers.clone());
-        Places { lease: lease.clone(), engine, slots, questions, given_up, carrier, carriers }
+        Places { lease: lease.clone(), engine, views, questions, given_up }
     }
 
     /// After a panic under the mutex, the engine cannot be trusted, and the session ends.
@@ -271,16 +250,12 @@ pub(super) async fn run(core: Arc<Core>) {
             () = core.driver.wake.notified() => {
                 core.report(|places| {
                     let given_up = take(&mut places.given_up).into_values().flatten();
-                    given_up.for_each(|slot| places.engine.release(slot.id, &slot.key, HandOver::AtOnce));
+                    given_up.for_each(|place| places.engine.release(place.id, &place.key, HandOver::AtOnce));
                 });
             }
             () = &mut timer, if is_set => {
                 (is_set, core.driver_state().is_sweeping) = (false, false);
-                let carriers = core.report(|Places { engine, carriers, slots, .. }| {
-                    engine.sweep();
-                    carriers.drain(..).filter_map(|id| slots.get(&id).cloned()).collect::<Vec<_>>()
-                });
-                carriers.iter().flatten().for_each(|slot| core.relieve(slot));
+                core.report(|places| places.engine.sweep());
             }
         }
         if core.driver_state().is_sweeping && !replace(&mut is_set, true) {

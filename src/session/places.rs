@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use super::direct::handover::Question;
 use super::lease::Lease;
-use super::slot::Slot;
+use super::place_view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
 use crate::engine::messages::PlaceId;
@@ -34,23 +34,15 @@ pub(super) struct DriverState {
 pub(super) struct Places {
     pub(super) lease: Arc<Lease>,
     pub(super) engine: Engine,
-    pub(super) slots: HashMap<PlaceId, Arc<Slot>>,
+    pub(super) views: HashMap<PlaceId, Arc<PlaceView>>,
     pub(super) questions: HashMap<Key, Question>,
     /// Waiters whose callers have just given up, by their names. New calls can take them over until the task runs.
-    pub(super) given_up: HashMap<Box<str>, VecDeque<Arc<Slot>>>,
-    /// The caller who reports will poll the request that this place needs.
-    pub(super) carrier: Option<PlaceId>,
-    /// Those who have got one since the last sweep. The sweep takes it away, in case nobody polls them.
-    pub(super) carriers: Vec<PlaceId>,
+    pub(super) given_up: HashMap<Box<str>, VecDeque<Arc<PlaceView>>>,
 }
 
 impl Places {
-    pub(super) fn needs_sweep(&self) -> bool {
-        self.engine.needs_sweep() || !self.carriers.is_empty()
-    }
-
     pub(super) fn orphans(&self) -> Option<(Vec<Key>, Moment)> {
-        let keys: Vec<_> = self.slots.values().map(|slot| slot.key.clone()).collect();
+        let keys: Vec<_> = self.views.values().map(|place| place.key.clone()).collect();
         (self.lease.loss() == Some(Loss::Closed) && !keys.is_empty())
             .then(|| (keys, self.lease.sent() + self.lease.ttl))
     }

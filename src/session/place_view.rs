@@ -1,9 +1,9 @@
 //! Where the caller of a place reads what the engine has said about it, without the engine's mutex.
 
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use super::direct::handover::{OVERDUE, SealedKey};
 use super::lease::Lease;
 use crate::clock::{Moment, nap};
-use crate::engine::messages::{Deletion, End, News, PlaceId, Reply, Request, Wish};
+use crate::engine::messages::{Deletion, End, News, PlaceId, Wish};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 
 /// How often a guard asks why its key is gone. The reason is known after the next renewal, or after half a second.
 const REASON_TICK: Duration = Duration::from_millis(20);
 
-pub(crate) struct Slot {
+pub(crate) struct PlaceView {
     pub(super) id: PlaceId,
     pub(crate) key: Key,
     pub(crate) wish: Arc<Wish>,
@@ -27,16 +27,6 @@ pub(crate) struct Slot {
     pub(super) taken: Instant,
     pub(super) status: Mutex<Status>,
     pub(super) changed: Notify,
-    /// The request that its caller polls, which saves two wake-ups of tasks.
-    pub(super) carried: Mutex<Option<Box<Flight>>>,
-}
-
-/// A request on its way. It has no timer, because it may move to another runtime.
-pub(super) struct Flight {
-    pub(super) request: Arc<Request>,
-    pub(super) reply: Pin<Box<dyn Future<Output = Result<Reply, etcd_client::Error>> + Send>>,
-    /// Wakes the caller who has polled it.
-    pub(super) carrier: Waker,
 }
 
 /// How far a place has come.
@@ -115,13 +105,20 @@ impl Status {
     }
 }
 
-impl Slot {
+impl PlaceView {
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn carried(&self) -> MutexGuard<'_, Option<Box<Flight>>> {
-        self.carried.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Waits until the status is as wanted. Cancel safe.
+    pub(crate) async fn wait(&self, is_wanted: impl Fn(&Status) -> bool) {
+        loop {
+            let changed = pin!(self.changed.notified());
+            if is_wanted(&self.status()) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Returns whether the place still waits or holds, also by the clock.
