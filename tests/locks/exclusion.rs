@@ -87,8 +87,8 @@ async fn many_tasks_on_one_session_exclude_each_other() -> TestResult {
     .await
 }
 
-/// Where the queue is deep, places find out in other ways who is ahead: by the keys that they know, by a head hint, and by
-/// lists that they share.
+/// Where the queue is deep, places find out in other ways who is ahead: by lists that are cut off, and by lists that
+/// they share.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deep_queue_is_passed_through_in_order() -> TestResult {
     on_etcd(async |world: &World| {

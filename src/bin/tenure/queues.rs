@@ -242,7 +242,7 @@ impl Sessions {
         sessions
     }
 
-    /// Adds one of these keys. Requests and head hints are ignored: they do not tell who owns a lease.
+    /// Adds one of these keys. Messages are ignored: they do not tell who owns a lease.
     pub(crate) fn put(&mut self, kv: &KeyValue) {
         let waiter = Waiter::from(kv);
         if let Some(lease) = session_of(waiter.key()) {
