@@ -85,7 +85,8 @@ impl Status {
             News::Error(error) => self.error = Some(Box::new(error)),
             News::Gave => {
                 if let Some((sealed, created)) = self.sealed.take().zip(self.created) {
-                    self.gave = Some(Instant::now());
+                    // Nobody may find the guard valid once the receipt is on its way.
+                    (self.ended, self.gave) = (Some((End::Released, Moment::now())), Some(Instant::now()));
                     sealed.release(created);
                 }
             }
