@@ -1,13 +1,29 @@
 //! What the crate logs.
 
 use std::io::Write;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Everything that is logged while it is the writer of a subscriber.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Log(pub(crate) Arc<Mutex<Vec<u8>>>);
+
+/// While a process has only one subscriber, `tracing` asks the thread that first reaches an event whether anybody wants
+/// it, and remembers the answer. That may be the thread of a test that does not listen. So this keeps a second one.
+pub(crate) fn listen_beside_other_tests() {
+    static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
+    LazyLock::force(&SECOND);
+}
+
+impl Default for Log {
+    fn default() -> Self {
+        listen_beside_other_tests();
+        Self(Arc::default())
+    }
+}
 
 impl Write for Log {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {

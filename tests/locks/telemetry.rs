@@ -99,6 +99,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Seen {
 }
 
 fn listen() -> (Seen, tracing::subscriber::DefaultGuard) {
+    common::log::listen_beside_other_tests();
     let seen = Seen::default();
     let listening = tracing::subscriber::set_default(Registry::default().with(seen.clone()));
     (seen, listening)
