@@ -186,3 +186,12 @@ fn a_deletion_of_the_former_history_lets_nobody_hold() {
     world.report(1, |engine| engine.deleted(&holder, at));
     assert!(!world.holds(1));
 }
+
+/// A late reply shows a predecessor whose key belongs to a new place by now. The own key was deleted before that one.
+#[test]
+fn a_late_reply_grants_nothing_by_a_key_that_is_used_again() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX; 2], 1));
+    play(&mut world, &[Acquire(0, Wait), Release(0, AtOnce), Advance(0), Acquire(1, Wait), Advance(1), DeleteKey(1)]);
+    play(&mut world, &[Advance(0), Advance(1), Advance(1), Acquire(0, Wait), Advance(0)]);
+    assert!(!world.holds(1));
+}

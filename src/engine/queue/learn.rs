@@ -80,6 +80,7 @@ impl Queue {
                 if at >= taken_at {
                     common.outputs.push(Output::EndLease(Loss::Rewound));
                 }
+                self.made_room(common, listed.lease, taken_at);
                 return false;
             }
             self.facts.alive = self.facts.alive.max(at);
