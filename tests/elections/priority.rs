@@ -65,8 +65,6 @@ async fn the_best_candidate_leads_next_with_nobody_in_between() -> TestResult {
 async fn the_term_goes_on_while_a_go_client_is_in_between() -> TestResult {
     on_etcd(async |world: &World| {
         let (mut fleet, log) = (Fleet::default(), Log::default());
-        // With a single subscriber, tracing lets the thread of another test switch an event off for all.
-        let _second = tracing::Dispatch::new(tracing_subscriber::registry());
         let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
         let standby = world.etcd.session(TTL).await?.election("e").min_term(BRIEF);
         fleet.start("standby", &standby).await;

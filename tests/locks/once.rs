@@ -28,8 +28,6 @@ async fn forget(world: &World, records: usize) -> TestResult {
 pub(crate) async fn logged<T>(future: impl Future<Output = tenure::Result<T>>) -> TestResult<String> {
     let log = Log::default();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).finish();
-    // With a single subscriber, tracing lets the thread of another test switch an event off for all.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     let _logging = tracing::subscriber::set_default(subscriber);
     future.await?;
     Ok(String::from_utf8(log.0.lock().unwrap().clone())?)
