@@ -298,10 +298,12 @@ impl Injector {
 
     /// Insists, as long as it takes until there is a leader.
     async fn alarm(&self, action: AlarmAction) -> Result {
+        // If a request to a frozen member were given up, it could raise the alarm again after the fault has ended.
+        let limit = Duration::from_secs(if action == AlarmAction::Activate { 30 } else { 3 });
         loop {
             let mut client = self.stage.etcd.client().await?;
             let asked = client.alarm(action, AlarmType::Nospace, None);
-            if matches!(timeout(Duration::from_secs(3), asked).await, Ok(Ok(_))) {
+            if matches!(timeout(limit, asked).await, Ok(Ok(_))) {
                 return Ok(());
             }
             sleep(Duration::from_millis(100)).await;
