@@ -127,7 +127,7 @@ impl Engine {
 
     /// The holder of a key has proved that it has released.
     pub(crate) fn receipt(&mut self, key: &Key, created: Revision) {
-        self.report(key, |queue, _| queue.receipt(key, created));
+        self.report(key, |queue, common| queue.receipt(common, key, created));
     }
 
     /// Takes a mod revision of the fence key into account, and returns the newest. Other keys of the session use the

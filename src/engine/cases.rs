@@ -195,3 +195,13 @@ fn a_late_reply_grants_nothing_by_a_key_that_is_used_again() {
     play(&mut world, &[Advance(0), Advance(1), Advance(1), Acquire(0, Wait), Advance(0)]);
     assert!(!world.holds(1));
 }
+
+/// The list shows the own key, which was deleted before the holder released.
+#[test]
+fn a_list_from_before_a_receipt_does_not_prove_the_own_key() {
+    let tasks = &[Rule::MUTEX, Rule::MUTEX, Rule::MUTEX, Rule::WRITE];
+    let mut world = World::new(Plan { is_direct: true, ..Plan::calm(tasks, 2) });
+    (0..2).for_each(|t| play(&mut world, &[Acquire(t, Wait), Advance(0), Advance(0)]));
+    play(&mut world, &[Acquire(3, Wait), Advance(0), DeleteKey(1), Release(0, AtOnce), Receipt(1), Advance(0)]);
+    assert!(!world.holds(1));
+}

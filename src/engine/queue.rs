@@ -123,8 +123,8 @@ struct Facts {
     alive: Revision,
     /// By a receipt, all places up to this create revision have ended.
     released: Revision,
-    /// A receipt has come since the last list. It has no revision that `as_of` could show.
-    has_new_receipt: bool,
+    /// A receipt has no revision that `as_of` could show. It stands here until a later request than this has listed.
+    new_receipt: Option<RequestId>,
     /// What has last made room, for the metrics.
     cause: Option<&'static str>,
 }

@@ -87,7 +87,7 @@ impl Queue {
             return self.leave(common, id);
         }
         match (reply, &request.op) {
-            (Reply::Entered { created, at, listing }, _) => self.entered(common, id, created, at, listing),
+            (Reply::Entered { created, at, listing }, _) => self.entered(common, request, created, at, listing),
             (Reply::Listed(listing), Op::Vet) => self.vetted(common, id, &listing),
             (Reply::Listed(listing), _) => self.peeked(common, id, &listing),
             (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
@@ -104,7 +104,15 @@ impl Queue {
         }
     }
 
-    fn entered(&mut self, common: &mut Common, id: PlaceId, created: Revision, at: Revision, listing: Option<Listing>) {
+    fn entered(
+        &mut self,
+        common: &mut Common,
+        sent: &Request,
+        created: Revision,
+        at: Revision,
+        listing: Option<Listing>,
+    ) {
+        let id = sent.place;
         let Place { ref key, number, rule, step, tries, .. } = self.places[&id];
         let own =
             Listed { key: key.clone(), created, lease: common.terms.lease, stated: Some(rule.stated()), seal: None };
@@ -132,7 +140,7 @@ impl Queue {
         self.facts.is_familiar &= listing.length > common.terms.limits.list;
         // In key order, a list that was cut off does not say who is next.
         if listing.cut.is_none() {
-            self.learn(common, rule, listing, Span { since: 0, until: at });
+            self.learn(common, sent, listing, Span { since: 0, until: at });
         }
     }
 

@@ -7,7 +7,6 @@
 use super::{Common, Facts, Place, Queue, Stage, Step, TRIES};
 use crate::engine::line::{Absence, Span};
 use crate::engine::messages::{End, Failure, Listed, Listing, News, Op, Output, Reply, Request};
-use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, code};
 use crate::name::{Key, Revision};
 
@@ -20,7 +19,7 @@ impl Queue {
                 let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
                 self.facts.length = listing.length;
                 self.waits.open_lists += 1;
-                self.learn(common, request.rule, listing, span);
+                self.learn(common, request, listing, span);
             }
             (Reply::Listed(Listing { at, keys, .. }), &Op::Check(lane)) => {
                 for listed in keys {
@@ -35,7 +34,7 @@ impl Queue {
                     }
                 }
                 self.waits.unwatched[lane as usize].iter_mut().for_each(|since| *since = at);
-                self.listed_at(at);
+                self.listed_at(request, at);
             }
             (Reply::Failed(Failure::Never), _) => match self.first() {
                 Some((_, first)) if first == request.place => self.end(common, first, End::Refused),
@@ -47,23 +46,24 @@ impl Queue {
         }
     }
 
-    /// Takes over a list that has all keys of a span that a rule waits for.
-    pub(super) fn learn(&mut self, common: &mut Common, rule: Rule, Listing { at, keys, .. }: Listing, span: Span) {
+    /// Takes over a list that has all keys of a span that the rule of its request waits for.
+    pub(super) fn learn(&mut self, common: &mut Common, request: &Request, listing: Listing, span: Span) {
+        let Listing { at, keys, .. } = listing;
         for listed in keys {
             self.saw(common, listed, at);
         }
-        for &lane in rule.waits_for() {
+        for &lane in request.rule.waits_for() {
             for (key, created) in self.line.unseen(lane, span, at) {
                 self.gone(common, &key, Absence { until: created, at });
             }
             self.line.complete(lane, span, |key| self.owners.contains_key(key));
         }
-        self.listed_at(at);
+        self.listed_at(request, at);
     }
 
-    fn listed_at(&mut self, at: Revision) {
-        self.facts =
-            Facts { as_of: self.facts.as_of.max(at), has_new_receipt: false, cause: Some("list"), ..self.facts };
+    fn listed_at(&mut self, request: &Request, at: Revision) {
+        self.facts.new_receipt.take_if(|last_sent| *last_sent < request.id);
+        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some("list"));
     }
 
     /// Notes that a key existed at a revision. Returns `false` if it is known to be gone.
@@ -120,10 +120,10 @@ impl Queue {
         }
     }
 
-    pub(in crate::engine) fn receipt(&mut self, key: &Key, created: Revision) {
+    pub(in crate::engine) fn receipt(&mut self, common: &Common, key: &Key, created: Revision) {
         if self.line.created(key) == Some(created) {
             let released = self.facts.released.max(created);
-            self.facts = Facts { released, has_new_receipt: true, cause: Some("receipt"), ..self.facts };
+            self.facts = Facts { released, new_receipt: Some(common.last_id), cause: Some("receipt"), ..self.facts };
         }
     }
 

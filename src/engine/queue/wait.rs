@@ -101,7 +101,7 @@ impl Queue {
     fn surely_exists(&self, id: PlaceId) -> bool {
         let (Place { key, rule, .. }, facts) = (&self.places[&id], &self.facts);
         let given = if rule.hands_over() { 0 } else { facts.given };
-        let was_shown = self.line.seen(key) >= facts.as_of.max(given) && !facts.has_new_receipt;
+        let was_shown = self.line.seen(key) >= facts.as_of.max(given) && facts.new_receipt.is_none();
         facts.alive >= facts.alarm.max(given) && (was_shown || self.own_cover(id) == Cover::Whole)
     }
 
