@@ -18,7 +18,7 @@ use crate::owner::lease_beside_value;
 use crate::telemetry::{Holding, Waiting};
 use crate::token::FencingToken;
 
-/// With less time than this left, no further copy of a request is sent.
+/// The shortest time between two copies of a request.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 /// Dropping it gives its place up.
@@ -77,14 +77,14 @@ impl Claim {
         }
     }
 
-    /// Does the same, and fails after `limit`. Each time after half of the time that is left, another member is asked,
-    /// because those that were asked may hang.
+    /// Does the same, and fails after `limit`. Each time after a quarter of the time that is left, it sends a copy of its
+    /// request, because a member may hang. A copy may go to that member again, so a few would not be enough.
     pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
         let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
         loop {
             let now = Instant::now();
-            let half = until.saturating_duration_since(now).min(self.session.core().call_limit) / 2;
-            let next = if half < SHORTEST { until } else { now + half };
+            let pause = until.saturating_duration_since(now).min(self.session.core().call_limit) / 4;
+            let next = if pause < SHORTEST { until } else { now + pause };
             match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
                 (Err(_), None) if next == until => {
