@@ -29,7 +29,7 @@ use std::mem::{replace, take};
 use std::sync::Arc;
 
 use self::line::Absence;
-use self::messages::{HandOver, Output, PlaceId, Reply, Request, Terms, Wish};
+use self::messages::{HandOver, Notice, Output, PlaceId, Reply, Request, Terms, Wish};
 use self::queue::{Common, Queue};
 use crate::name::{Key, Numbers, Revision};
 
@@ -42,9 +42,7 @@ use crate::name::{Key, Numbers, Revision};
 ///      [`missing`](Self::missing);
 ///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
 ///      [`pass_turn`](Self::pass_turn) before;
-///    - the watch stream: [`watching`](Self::watching), [`deleted`](Self::deleted), [`denied`](Self::denied),
-///      [`interrupted`](Self::interrupted);
-///    - other sessions: [`receipt`](Self::receipt);
+///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
 ///    - time: [`sweep`](Self::sweep), at a fixed interval while the engine [needs it](Self::needs_sweep).
 /// 2. It calls [`settle`](Self::settle), which draws the conclusions.
 /// 3. It does what `settle` returns, in that order.
@@ -86,9 +84,9 @@ impl Engine {
         self.report(key, |queue, common| queue.hurry(common, place));
     }
 
-    /// A transaction of the holder has shown that its key is gone at the revision `at`, or has deleted it.
-    pub(crate) fn missing(&mut self, key: &Key, created: Revision, at: Revision) {
-        self.report(key, |queue, common| queue.gone(common, key, Absence { until: created, at }));
+    /// A key that was created up to `until` is gone at the revision `at`. A transaction of its holder can show that.
+    pub(crate) fn missing(&mut self, key: &Key, until: Revision, at: Revision) {
+        self.report(key, |queue, common| queue.gone(common, key, Absence { until, at }));
     }
 
     /// A request has failed, and that will be reported after a delay. Another one can be sent meanwhile.
@@ -104,30 +102,24 @@ impl Engine {
         }
     }
 
-    /// A watch has begun: it reports every deletion after the revision `from`.
-    pub(crate) fn watching(&mut self, key: &Key, from: Revision) {
-        self.report(key, |queue, _| queue.watching(key, from));
-    }
-
-    /// A key was deleted at the revision `at`. A newer key of this name may exist by now.
-    pub(crate) fn deleted(&mut self, key: &Key, at: Revision) {
-        self.report(key, |queue, common| queue.gone(common, key, Absence { until: at - 1, at }));
-    }
-
-    /// etcd refuses a watch for good.
-    pub(crate) fn denied(&mut self, key: &Key, reason: &str) {
-        self.report(key, |queue, common| queue.denied(common, key, reason));
+    pub(crate) fn hear(&mut self, notice: &Notice) {
+        match notice {
+            Notice::Covered { key, from, deleted } => {
+                self.report(key, |queue, _| queue.watching(key, *from));
+                deleted.iter().for_each(|at| self.missing(key, at - 1, *at));
+            }
+            Notice::Changed { deleted } => deleted.iter().for_each(|(key, at)| self.missing(key, at - 1, *at)),
+            Notice::Denied { key, reason } => _ = self.report(key, |queue, common| queue.denied(common, key, reason)),
+            Notice::Receipt { key, created } => {
+                _ = self.report(key, |queue, common| queue.receipt(common, key, *created))
+            }
+        }
     }
 
     /// The watch stream has ended, or is open again. Each watch will begin anew.
     pub(crate) fn interrupted(&mut self) {
         self.queues.values_mut().for_each(|queue| queue.interrupted(&mut self.common));
         self.changed.extend(self.queues.keys().cloned());
-    }
-
-    /// The holder of a key has proved that it has released.
-    pub(crate) fn receipt(&mut self, key: &Key, created: Revision) {
-        self.report(key, |queue, common| queue.receipt(common, key, created));
     }
 
     /// Takes a mod revision of the fence key into account, and returns the newest. Other keys of the session use the

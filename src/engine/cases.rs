@@ -3,7 +3,7 @@
 
 use super::messages::HandOver::{AfterDeletion, AtOnce};
 use super::messages::Patience::{Try, TryAfterList, Wait};
-use super::messages::{Failure, Op};
+use super::messages::{Failure, Notice, Op};
 use super::rule::Rule;
 use super::sim::event::Event::{self, *};
 use super::sim::plan::Plan;
@@ -63,7 +63,7 @@ fn a_receipt_grants_without_etcd() {
 fn a_receipt_for_an_earlier_use_of_a_key_does_not_count() {
     let mut world = queued(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX; 2], 2) });
     let holder = world.etcd.store.live.values().next().unwrap().clone();
-    world.report(1, |engine| engine.receipt(&holder.key, holder.created - 1));
+    world.report(1, |engine| engine.hear(&Notice::Receipt { key: holder.key.clone(), created: holder.created - 1 }));
     assert!(world.calm_down() == 0 && !world.holds(1));
 }
 
@@ -183,7 +183,7 @@ fn a_deletion_of_the_former_history_lets_nobody_hold() {
     let (holder, at) = (world.etcd.store.live.keys().next().unwrap().clone(), world.etcd.store.revision);
     play(&mut world, &[Restore, Acquire(1, Try), Advance(0), Advance(0), Expire(0), Renew(1)]);
     play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0)]);
-    world.report(1, |engine| engine.deleted(&holder, at));
+    world.report(1, |engine| engine.hear(&Notice::Changed { deleted: vec![(holder, at)] }));
     assert!(!world.holds(1));
 }
 

@@ -66,6 +66,20 @@ pub(crate) enum HandOver {
     AfterDeletion,
 }
 
+/// What a watch reports, or the owner of a key.
+#[derive(Clone, Debug)]
+pub(crate) enum Notice {
+    /// The watch of this key or prefix reports all deletions after `from`. If it was open before, it may have reported
+    /// some: `deleted` is the last.
+    Covered { key: Key, from: Revision, deleted: Option<Revision> },
+    /// Keys were written or deleted. All deletions of one revision come together. Newer keys of their names may exist.
+    Changed { deleted: Vec<(Key, Revision)> },
+    /// etcd refuses the watch for good.
+    Denied { key: Key, reason: Arc<str> },
+    /// The holder of the key has proved its release. The key will be deleted later.
+    Receipt { key: Key, created: Revision },
+}
+
 /// What the owner of the engine has to do.
 #[derive(Debug)]
 pub(crate) enum Output {

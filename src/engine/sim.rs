@@ -1,5 +1,5 @@
 //! The engines of several sessions against the model of etcd, under a random scheduler that delays, reorders and loses
-//! whatever it can. Requests and replies pass through the real encoding.
+//! whatever it can. Requests and replies pass through the real encoding, and watches through the session's real registry.
 //!
 //! # Promises
 //!
@@ -24,6 +24,7 @@ pub(super) mod plan;
 mod promises;
 mod run;
 mod schedule;
+mod stream;
 pub(super) mod world;
 
 /// 50,000 schedules over every plan, or as many as `TENURE_SEEDS` says, from `TENURE_FROM` on; or, told by

@@ -17,10 +17,10 @@ use super::direct::handover::Asked;
 use super::lease::Lease;
 use super::place_view::{PlaceView, Progress, Status};
 use super::places::{DriverState, Places};
-use super::watch::{Coverage, Notice, Scope, Watcher};
+use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
-use crate::engine::messages::{End, HandOver, Limits, News, Output, Patience, Request, Terms, Wish};
+use crate::engine::messages::{End, HandOver, Limits, News, Notice, Output, Patience, Request, Terms, Wish};
 use crate::engine::value::{Seal, Value};
 use crate::error::Loss;
 use crate::name::Key;
@@ -156,10 +156,7 @@ impl Core {
     fn obey(self: &Arc<Self>, places: &mut Places, output: Output, later: &mut Later) {
         let watcher = || self.clone() as Arc<dyn Watcher>;
         let mut watch = |key: Key, scope, after| {
-            if let Some(Coverage { from, deleted }) = self.watches.watch(&key, scope, after, watcher()) {
-                places.engine.watching(&key, from);
-                deleted.into_iter().for_each(|at| places.engine.deleted(&key, at));
-            }
+            self.watches.watch(&key, scope, after, watcher()).iter().for_each(|notice| places.engine.hear(notice));
         };
         match output {
             Output::Watch(key) => watch(key, Scope::Key, None),
@@ -228,12 +225,7 @@ impl Core {
 
 impl Watcher for Core {
     fn tell(self: Arc<Self>, notice: &Notice) {
-        self.report(|Places { engine, .. }| match notice {
-            Notice::Covered { key, from } => engine.watching(key, *from),
-            Notice::Changed { deleted } => deleted.iter().for_each(|(key, at)| engine.deleted(key, *at)),
-            Notice::Denied { key, reason } => engine.denied(key, reason),
-            Notice::Receipt { key, created } => engine.receipt(key, *created),
-        });
+        self.report(|places| places.engine.hear(notice));
         if let Notice::Denied { key, reason } = notice {
             let key = String::from_utf8_lossy(key);
             tracing::warn!(key = &*printable(&key), reason = &*printable(reason), "a key of a lock cannot be watched");

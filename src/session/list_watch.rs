@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::Core;
-use super::watch::{Notice, Scope, Watcher};
+use super::watch::{Scope, Watcher};
+use crate::engine::messages::Notice;
 use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
 use crate::retry::{self, Delays};

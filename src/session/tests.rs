@@ -13,9 +13,10 @@ use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::core::Phase;
-use super::watch::{Notice, Scope, Watcher};
+use super::watch::{Scope, Watcher};
 use super::{Health, Session};
 use crate::connect_options;
+use crate::engine::messages::Notice;
 use crate::error::{Error, Loss};
 use crate::name::Key;
 use crate::testing::Etcd;

@@ -1,4 +1,4 @@
-//! The session's only watch stream, and who waits for which key on it.
+//! Who waits for which key on the session's only watch stream. It does no I/O: [`stream`] does, or the simulator.
 //!
 //! 1. A watch starts at the present revision. etcd serves watches that start earlier only every 100 ms. The watcher
 //!    learns from which revision on it gets all deletions, and reads what happened before.
@@ -11,13 +11,14 @@ pub(super) mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::engine::messages::Notice;
 use crate::name::{Key, Revision};
 
 /// How long a watch stays open when nobody needs it, and how many such watches there may be.
@@ -27,19 +28,6 @@ const LINGERING: usize = 64;
 /// A watch that nobody needs is closed after more deletions than this. The first deletion is that of the session's own
 /// key, which the session may use again.
 const UNHEARD: u8 = 1;
-
-/// What a watcher hears.
-#[derive(Clone, Debug)]
-pub(crate) enum Notice {
-    /// The watch of this key or prefix reports all deletions after `from`.
-    Covered { key: Key, from: Revision },
-    /// Keys were written or deleted. All deletions of one revision come together.
-    Changed { deleted: Vec<(Key, Revision)> },
-    /// etcd does not let this client watch the key.
-    Denied { key: Key, reason: Arc<str> },
-    /// The holder of the key has proved its release. The key will be deleted later.
-    Receipt { key: Key, created: Revision },
-}
 
 /// Waits for a key. It is called in the stream's own task, so it must not block.
 pub(crate) trait Watcher: Send + Sync {
@@ -54,8 +42,8 @@ pub(crate) struct Watches {
 
 #[derive(Default)]
 struct State {
-    watches: HashMap<Key, Watch>,
-    ids: HashMap<i64, Key>,
+    watches: BTreeMap<Key, Watch>,
+    ids: BTreeMap<i64, Key>,
     last_id: i64,
     requests: VecDeque<Request>,
     /// Watches that must be closed.
@@ -88,21 +76,13 @@ struct Watch {
     after: Option<Revision>,
     /// The request was sent to etcd.
     sent: bool,
-    /// What it has reported since it started.
-    told: Option<Coverage>,
+    /// What a new watcher has to know, once it has started: see [`Notice::Covered`].
+    from: Option<Revision>,
+    deleted: Option<Revision>,
     /// Since when nobody needs it.
     idle_since: Option<Instant>,
     /// How many deletions it has reported since nobody needs it.
     unheard: u8,
-}
-
-/// What a watch has reported so far.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Coverage {
-    /// All deletions after this revision.
-    pub(crate) from: Revision,
-    /// The last of them. With a prefix, `from` moves on instead.
-    pub(crate) deleted: Option<Revision>,
 }
 
 enum Request {
@@ -111,15 +91,8 @@ enum Request {
     Probe(Key, i64),
 }
 
-/// The watchers of a key that must be called.
-struct Delivery {
-    key: Key,
-    from: Revision,
-    watchers: Vec<Arc<dyn Watcher>>,
-}
-
 /// A request to etcd.
-enum Sending {
+pub(crate) enum Sending {
     Create { key: Key, id: i64, scope: Scope, start: Option<Revision> },
     Cancel(i64),
 }
@@ -133,16 +106,16 @@ impl Watches {
         scope: Scope,
         after: Option<Revision>,
         watcher: Arc<dyn Watcher>,
-    ) -> Option<Coverage> {
+    ) -> Option<Notice> {
         let mut state = self.lock();
         if let Some(watch) = state.watches.get_mut(key) {
             watch.watchers.push(watcher);
             (watch.idle_since, watch.unheard) = (None, 0);
-            return watch.told;
+            return Some(Notice::Covered { key: key.clone(), from: watch.from?, deleted: watch.deleted });
         }
         let id = state.fresh_id(key);
-        let watchers = vec![watcher];
-        let watch = Watch { id, scope, watchers, after, sent: false, told: None, idle_since: None, unheard: 0 };
+        let (sent, from, deleted, idle_since, unheard) = Default::default();
+        let watch = Watch { id, scope, watchers: vec![watcher], after, sent, from, deleted, idle_since, unheard };
         state.watches.insert(key.clone(), watch);
         state.requests.push_back(Request::Create(key.clone(), id));
         drop(state);
@@ -180,7 +153,7 @@ impl Watches {
     }
 
     /// Returns the next request to send. Watches that nobody needs any more are skipped.
-    fn next_request(&self, now: Instant) -> Option<Sending> {
+    pub(crate) fn next_request(&self, now: Instant) -> Option<Sending> {
         let mut state = self.lock();
         let State { watches, requests, .. } = &mut *state;
         loop {
@@ -205,12 +178,12 @@ impl Watches {
     }
 
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.
-    fn next_tidy(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_tidy(&self, now: Instant) -> Option<Instant> {
         self.lock().idle.front().map(|(since, _)| *since + LINGER).filter(|at| *at > now)
     }
 
     /// Requests the watches that are still needed again.
-    fn broken(&self) {
+    pub(crate) fn broken(&self) {
         let mut state = self.lock();
         let State { watches, ids, last_id, requests, surplus, idle, doubted, .. } = &mut *state;
         surplus.clear();
@@ -221,34 +194,53 @@ impl Watches {
         ids.clear();
         for (key, watch) in watches {
             *last_id += 1;
-            (watch.id, watch.after, watch.sent, watch.told) = (*last_id, None, false, None);
+            (watch.id, watch.after, watch.sent, watch.from, watch.deleted) = (*last_id, None, false, None, None);
             ids.insert(watch.id, key.clone());
             let push = if doubted.as_ref() == Some(key) { VecDeque::push_front } else { VecDeque::push_back };
             push(requests, Request::Create(key.clone(), watch.id));
         }
     }
 
-    /// Records that a watch has started, or has reported a deletion. Returns whom to call.
-    fn tells(&self, id: i64, at: Revision, deletion: bool) -> Option<Delivery> {
-        let mut state = self.lock();
-        let key = state.ids.get(&id)?.clone();
-        let watch = state.watches.get_mut(&key)?;
-        let from = watch.after.take().unwrap_or(at);
-        let told = watch.told.get_or_insert(Coverage { from, deleted: None });
-        if deletion {
-            if watch.scope == Scope::Key {
-                told.deleted = Some(at)
-            } else {
-                told.from = told.from.max(at)
+    /// etcd has created a watch at the revision `at`.
+    pub(crate) fn started(&self, id: i64, at: Revision) {
+        self.tell(id, |key, watch| {
+            let from = *watch.from.insert(watch.after.unwrap_or(at));
+            Notice::Covered { key: key.clone(), from, deleted: None }
+        });
+    }
+
+    /// A watch has reported events, with these deletions among them.
+    pub(crate) fn changed(&self, id: i64, deleted: Vec<(Key, Revision)>) {
+        self.tell(id, |_, watch| {
+            if let Some(&(_, at)) = deleted.last() {
+                // With a prefix, it could not tell a later watcher which keys were deleted.
+                let last = if watch.scope == Scope::Key { &mut watch.deleted } else { &mut watch.from };
+                *last = Some(at).max(*last);
+                watch.unheard += u8::from(watch.watchers.is_empty());
             }
-            watch.unheard += u8::from(watch.watchers.is_empty());
-        }
-        let delivery = Delivery { key, from: told.from, watchers: watch.watchers.clone() };
+            Notice::Changed { deleted }
+        });
+    }
+
+    /// etcd refuses a watch for good.
+    pub(crate) fn denied(&self, id: i64, reason: &str) {
+        self.tell(id, |key, _| Notice::Denied { key: key.clone(), reason: reason.into() });
+    }
+
+    /// Updates a watch, unless it was closed, and calls its watchers.
+    fn tell(&self, id: i64, update: impl FnOnce(&Key, &mut Watch) -> Notice) {
+        let mut state = self.lock();
+        let Some(key) = state.ids.get(&id).cloned() else { return };
+        let watch = state.watches.get_mut(&key).expect("an id is forgotten with its watch");
+        let (notice, watchers) = (update(&key, watch), watch.watchers.clone());
         if watch.unheard > UNHEARD {
             state.surplus.push(id);
-            state.forget(&delivery.key);
+            state.forget(&key);
+        } else if matches!(notice, Notice::Denied { .. }) {
+            state.forget(&key);
         }
-        Some(delivery)
+        drop(state);
+        watchers.into_iter().for_each(|watcher| watcher.tell(&notice));
     }
 }
 

@@ -1,11 +1,10 @@
 //! What can happen in a run, and what it does.
 
-use std::mem::take;
-
 use super::etcd;
-use super::world::{CLUSTER, Packet, SimWatch, StreamState, World};
+use super::stream::StreamState;
+use super::world::{CLUSTER, Packet, World};
 use crate::engine::Engine;
-use crate::engine::messages::{Failure, HandOver, Op, Patience, Reply};
+use crate::engine::messages::{Failure, HandOver, Notice, Op, Patience, Reply};
 use crate::name::{Revision, fence_key};
 use crate::testing::fake::model::Model;
 
@@ -31,6 +30,8 @@ pub(in crate::engine) enum Event {
     /// Its watch with this number begins at a member that lags by so many revisions, or tells something.
     Watch(usize, usize, Revision),
     Deny(usize),
+    /// It closes the watches that nobody needs.
+    Tidy(usize),
     Receipt(usize),
     Break(usize),
     /// It takes the next step from a dead stream to a checked history.
@@ -67,22 +68,22 @@ impl World {
             }
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
             Event::Sweep(s) => self.report(s, Engine::sweep),
-            Event::Watch(s, w, lag) => self.can_watch(s, w).then(|| self.watch(s, w, lag))?,
+            Event::Watch(s, w, lag) => self.sessions[s].stream.can_advance(w).then(|| self.watch(s, w, lag))?,
             Event::Deny(s) => {
-                let w = self.sessions[s].watches.iter().position(|watch| !watch.has_begun)?;
-                let watch = self.sessions[s].watches.remove(w);
+                self.sessions[s].stream.deny()?;
                 self.ledger.denied.push(s);
-                self.report(s, |engine| engine.denied(&watch.key, "permission denied"));
+                self.report(s, |_| ());
             }
+            Event::Tidy(s) => self.sessions[s].stream.tidy(),
             Event::Receipt(s) => {
                 let question = self.answered_question(s)?;
                 let (key, created, _) = self.sessions[s].asked.remove(question);
                 // A receipt from before a rewind also covers the older keys that have come back.
                 let covered = self.ledger.revived.iter().filter(|(_, older)| *older < created);
                 self.ledger.given.extend(covered.cloned());
-                self.report(s, |engine| engine.receipt(&key, created));
+                self.report(s, |engine| engine.hear(&Notice::Receipt { key, created }));
             }
-            Event::Break(s) => self.sessions[s].stream = StreamState::Dead,
+            Event::Break(s) => self.sessions[s].stream.state = StreamState::Dead,
             Event::Mend(s) => self.mend(s),
             Event::Renew(s) if self.sessions[s].engine.is_none() => self.grant_lease(s),
             Event::Renew(s) => self.living_lease(s).is_none().then(|| self.lose_lease(s))?,
@@ -120,11 +121,6 @@ impl World {
     pub(super) fn can_acquire(&self, t: usize) -> bool {
         let task = &self.tasks[t];
         task.place.is_none() && task.rounds > 0 && self.sessions[task.session].engine.is_some()
-    }
-
-    pub(super) fn can_watch(&self, s: usize, w: usize) -> bool {
-        let is_open = matches!(self.sessions[s].stream, StreamState::Open | StreamState::Reopened);
-        self.sessions[s].watches.get(w).is_some_and(|watch| !watch.untold.is_empty() || is_open && !watch.has_begun)
     }
 
     pub(super) fn answered_question(&self, s: usize) -> Option<usize> {
@@ -200,35 +196,22 @@ impl World {
 
     fn watch(&mut self, s: usize, w: usize, lag: Revision) {
         let session = &mut self.sessions[s];
-        let watch = &mut session.watches[w];
-        let Some((at, keys)) = watch.untold.pop_front() else {
-            let from = watch.after.unwrap_or((self.etcd.store.revision - lag).max(1));
-            watch.has_begun = true;
-            watch.untold.push_back((from, Vec::new()));
-            return watch.note(self.etcd.store.since(from + 1));
-        };
-        let watched = watch.key.clone();
-        if watch.after != Some(at) {
+        if let Some(at) = session.stream.advance(w, &self.etcd.store, lag) {
             session.history.reach(session.watched_history, CLUSTER, at);
+            session.idle_reads = 0;
+            self.pass_notices(s);
         }
-        self.tell(|| format!("    {s}: watch {watched:?} at {at}: {keys:?}"));
-        self.report(s, |engine| match &keys[..] {
-            [] => engine.watching(&watched, at),
-            keys => keys.iter().for_each(|key| engine.deleted(key, at)),
-        });
     }
 
     fn mend(&mut self, s: usize) {
         let session = &mut self.sessions[s];
-        match session.stream {
+        match session.stream.state {
             StreamState::Open => return,
             StreamState::Reopened => return self.audit(s),
-            StreamState::Broken => session.stream = StreamState::Reopened,
+            StreamState::Broken => session.stream.reopen(),
             StreamState::Dead => {
-                for watch in &mut session.watches {
-                    *watch = SimWatch { key: take(&mut watch.key), is_prefix: watch.is_prefix, ..SimWatch::default() };
-                }
-                (session.stream, session.watched_history) = (StreamState::Broken, session.history.rewinds);
+                session.stream.broken();
+                session.watched_history = session.history.rewinds;
             }
         }
         session.is_unaware = false;
@@ -237,7 +220,7 @@ impl World {
 
     /// Checks the history by the revision, the fence and the keys of the lease.
     fn audit(&mut self, s: usize) {
-        self.sessions[s].stream = StreamState::Open;
+        self.sessions[s].stream.state = StreamState::Open;
         self.sessions[s].idle_reads = 0;
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
         let session = &mut self.sessions[s];
@@ -302,8 +285,8 @@ impl World {
         self.expiring = self.etcd.leases.ids().into_iter().filter(|lease| !is_renewed(lease)).collect();
         for session in &mut self.sessions {
             session.is_unaware = true;
-            if session.stream != StreamState::Broken {
-                session.stream = StreamState::Dead;
+            if session.stream.state != StreamState::Broken {
+                session.stream.state = StreamState::Dead;
             }
         }
     }

@@ -1,7 +1,8 @@
 //! The promises, checked against what stands in etcd. They use nothing of the engine's rules, so no bug there can hide.
 
 use super::etcd;
-use super::world::{Heard, StreamState, Task, World};
+use super::stream::StreamState;
+use super::world::{Heard, Task, World};
 use crate::engine::messages::{Deletion, End, News, Patience, PlaceId, Wish};
 use crate::engine::value::Value;
 use crate::kind::Kind;
@@ -105,9 +106,9 @@ impl World {
         let deletion = self.etcd.store.since(created + 1).iter().find(|change| change.key == place.key);
         let died = deletion.expect("an operator took it").at;
         let (session, before) = (&self.sessions[s], self.etcd.store.past(died - 1));
-        let mut untold = session.watches.iter().flat_map(|watch| &watch.untold);
-        let will_hear =
-            session.stream == StreamState::Dead || untold.any(|(at, keys)| *at == died && keys.contains(&place.key));
+        let mut untold = session.stream.watches.iter().flat_map(|watch| &watch.untold);
+        let will_hear = session.stream.state == StreamState::Dead
+            || untold.any(|(at, keys)| *at == died && keys.contains(&place.key));
         let was_true = self.has_room(place, &before, counts) && cause != Some("receipt");
         assert!(was_true || will_hear, "task {t} holds by a grant that was never true");
         // The end of its own lease lets nobody in. A reader's list does not show its own key, nor does a receipt.
@@ -183,7 +184,7 @@ impl World {
         for (s, session) in self.sessions.iter().enumerate() {
             let engine = session.engine.as_ref().expect("it has a lease");
             let is_idle = engine.queues.is_empty() && engine.common.turns == self.plan.limits.turns;
-            let is_empty = session.places.is_empty() && session.watches.is_empty() && session.asked.is_empty();
+            let is_empty = session.places.is_empty() && session.stream.watches.is_empty() && session.asked.is_empty();
             assert!(is_idle && is_empty, "something is left in session {s}");
         }
     }
@@ -191,7 +192,7 @@ impl World {
     /// Returns whether a session has a lease, and would have found keys that a rewind brought back.
     fn is_audited(&self, s: usize) -> bool {
         self.sessions[s].engine.is_some()
-            && (self.ledger.tally.rewinds == 0 || self.sessions[s].stream == StreamState::Open)
+            && (self.ledger.tally.rewinds == 0 || self.sessions[s].stream.state == StreamState::Open)
     }
 
     fn stands(&self, place: &Heard) -> bool {

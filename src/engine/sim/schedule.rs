@@ -5,7 +5,8 @@ use fastrand::Rng;
 use super::etcd;
 use super::event::{Event, GO};
 use super::plan::Fault;
-use super::world::{StreamState, World};
+use super::stream::StreamState;
+use super::world::World;
 use crate::engine::Engine;
 use crate::engine::messages::{Failure, HandOver, Patience};
 
@@ -96,6 +97,7 @@ impl World {
         let is_active = |n: &usize| self.go[*n] > 0 || etcd::created(&self.etcd, GO[*n].0.as_bytes()).is_some();
         events.extend((0..self.go.len()).filter(is_active).map(Event::Go));
         events.extend(rng.choice(0..self.odd.len()).map(Event::DeleteOdd));
+        events.extend((0..self.sessions.len()).filter(|s| self.sessions[*s].stream.lingers).map(Event::Tidy));
         // A receipt may never come.
         events.extend((0..self.sessions.len()).filter(|s| self.answered_question(*s).is_some()).map(Event::Receipt));
     }
@@ -108,9 +110,9 @@ impl World {
         events.extend(self.is_full.then_some(Event::MakeSpace));
         let lag = if self.plan.lags { rng.i64(-5..8).max(0) } else { 0 };
         for (s, session) in self.sessions.iter().enumerate() {
-            events
-                .extend((0..session.watches.len()).filter(|w| self.can_watch(s, *w)).map(|w| Event::Watch(s, w, lag)));
-            events.extend((session.stream != StreamState::Open).then_some(Event::Mend(s)));
+            let ready = (0..session.stream.watches.len()).filter(|w| session.stream.can_advance(*w));
+            events.extend(ready.map(|w| Event::Watch(s, w, lag)));
+            events.extend((session.stream.state != StreamState::Open).then_some(Event::Mend(s)));
             events.extend(self.living_lease(s).is_none().then_some(Event::Renew(s)));
             events.extend(session.engine.as_ref().is_some_and(Engine::needs_sweep).then_some(Event::Sweep(s)));
         }

@@ -1,20 +1,21 @@
 //! Everything that a run consists of, and what the outputs of the engines do to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
 use super::etcd;
 use super::plan::Plan;
 use super::promises::Ledger;
+use super::stream::{SimStream, StreamState};
 use crate::engine::Engine;
 use crate::engine::messages::{End, News, Op, Output, Patience, PlaceId, Reply, Request, Terms, Wish};
 use crate::engine::value::{Seal, Value};
 use crate::error::Loss;
 use crate::name::{Key, Name, Numbers, Revision, fence_key};
 use crate::session::history::History;
+use crate::session::watch::Scope;
 use crate::testing::fake::model::Model;
-use crate::testing::fake::store::Change;
 
 /// An operator who restores a snapshot does not always make another cluster: the harder case.
 pub(super) const CLUSTER: u64 = 1;
@@ -50,26 +51,14 @@ pub(super) struct SimSession {
     pub(super) numbers: Arc<Numbers>,
     pub(super) history: History,
     pub(super) places: BTreeMap<PlaceId, Heard>,
-    pub(super) watches: Vec<SimWatch>,
     pub(super) asked: Vec<(Key, Revision, Arc<Seal>)>,
-    pub(super) stream: StreamState,
+    pub(super) stream: SimStream,
     /// How often it had found the history rewound when its last stream ended.
     pub(super) watched_history: u64,
     /// The history was rewound, and its stream has not been interrupted since.
     pub(super) is_unaware: bool,
     /// Reads since it heard anything else.
     pub(super) idle_reads: u32,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum StreamState {
-    #[default]
-    Open,
-    /// It gets nothing new, and the session does not know that yet.
-    Dead,
-    Broken,
-    /// It is open again, and the session has not checked the history yet.
-    Reopened,
 }
 
 pub(in crate::engine) struct Task {
@@ -102,27 +91,6 @@ pub(in crate::engine) struct Packet {
     pub(in crate::engine) request: Arc<Request>,
     pub(super) sent: History,
     pub(super) reply: Option<(Reply, Revision)>,
-}
-
-#[derive(Default)]
-pub(super) struct SimWatch {
-    pub(super) key: Key,
-    pub(super) is_prefix: bool,
-    pub(super) after: Option<Revision>,
-    pub(super) has_begun: bool,
-    /// What has not reached the session yet: the keys that a revision has deleted, or none where the watch begins.
-    pub(super) untold: VecDeque<(Revision, Vec<Key>)>,
-}
-
-impl SimWatch {
-    pub(super) fn note(&mut self, changes: &[Change]) {
-        for changes in changes.chunk_by(|one, other| one.at == other.at) {
-            let deleted = changes.iter().filter(|change| change.after.is_none()).map(|change| &change.key);
-            let is_watched = |key: &&Key| if self.is_prefix { key.starts_with(&self.key) } else { **key == self.key };
-            let keys: Vec<Key> = deleted.filter(is_watched).cloned().collect();
-            self.untold.extend((!keys.is_empty()).then_some((changes[0].at, keys)));
-        }
-    }
 }
 
 impl World {
@@ -160,10 +128,7 @@ impl World {
     pub(super) fn write<T>(&mut self, change: impl FnOnce(&mut Model) -> T) -> T {
         let before = self.etcd.store.log.len();
         let outcome = change(&mut self.etcd);
-        let streams = self.sessions.iter_mut().filter(|session| session.stream != StreamState::Dead);
-        for watch in streams.flat_map(|session| &mut session.watches).filter(|watch| watch.has_begun) {
-            watch.note(&self.etcd.store.log[before..]);
-        }
+        self.sessions.iter_mut().for_each(|session| session.stream.note(&self.etcd.store.log[before..]));
         self.check_writes(before);
         outcome
     }
@@ -198,7 +163,7 @@ impl World {
     pub(super) fn leave_history(&mut self, s: usize) {
         assert!(self.ledger.tally.rewinds > 0, "session {s} finds a rewind that never was");
         self.lose_lease(s);
-        self.sessions[s].stream = StreamState::Dead;
+        self.sessions[s].stream.state = StreamState::Dead;
     }
 
     pub(super) fn acquire(&mut self, t: usize, patience: Patience) {
@@ -250,6 +215,16 @@ impl World {
             assert!(is_gone || self.ledger.tally.rewinds > 0, "session {s} gives up a lease that lives");
             self.lose_lease(s);
         }
+        self.pass_notices(s);
+    }
+
+    /// Gives the engine what the registry of watches has told.
+    pub(super) fn pass_notices(&mut self, s: usize) {
+        let notices = self.sessions[s].stream.take_notices();
+        if !notices.is_empty() {
+            self.tell(|| format!("    {s}: {notices:?}"));
+            self.settle(s, |engine| notices.iter().for_each(|notice| engine.hear(notice)));
+        }
     }
 
     fn obey(&mut self, s: usize, output: Output) {
@@ -262,16 +237,14 @@ impl World {
             Output::Send(request) => {
                 session.idle_reads += u32::from(matches!(request.op, Op::List { .. } | Op::Check(_)));
                 assert!(
-                    session.idle_reads < 16 || session.stream != StreamState::Open,
+                    session.idle_reads < 16 || session.stream.state != StreamState::Open,
                     "session {s} reads again and again"
                 );
                 self.packets.push(Packet { session: s, request, sent: session.history, reply: None });
             }
-            Output::Watch(key) => session.watches.push(SimWatch { key, ..SimWatch::default() }),
-            Output::WatchOwn(key, after) => {
-                session.watches.push(SimWatch { key, after, is_prefix: true, ..SimWatch::default() })
-            }
-            Output::Unwatch(key) => session.watches.retain(|watch| watch.key != key),
+            Output::Watch(key) => session.stream.watch(&key, Scope::Key, None),
+            Output::WatchOwn(key, after) => session.stream.watch(&key, Scope::Deletions, after),
+            Output::Unwatch(key) => session.stream.unwatch(&key),
             Output::Ask(key, created, seal) => session.asked.push((key, created, seal)),
             Output::Unask(key) => session.asked.retain(|(asked, ..)| *asked != key),
             Output::Tell(id, news) => self.told(s, id, &news),

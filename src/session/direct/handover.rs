@@ -14,8 +14,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::datagram::{Datagram, KeyHash, Secret, Use};
+use crate::engine::messages::Notice;
 use crate::name::{Key, Revision};
-use crate::session::watch::{Notice, Watcher};
+use crate::session::watch::Watcher;
 use crate::telemetry;
 
 /// How many questions are kept for one key. Usually there is one, but many readers can wait for the same writer.

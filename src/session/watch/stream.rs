@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::ids::Ids;
-use super::{Delivery, Notice, Request, Scope, Sending, State, Watches};
+use super::{Request, Scope, Sending, State, Watches};
 use crate::error::{Verdict, is_denial, is_stale_token, verdict};
 use crate::name::Revision;
 use crate::printable::printable;
@@ -240,9 +240,7 @@ impl Stream {
             if response.canceled() {
                 return self.refused(core, id, response.cancel_reason());
             }
-            if let Some(Delivery { key, from, watchers }) = core.watches.tells(id, revision, false) {
-                watchers.into_iter().for_each(|w| w.tell(&Notice::Covered { key: key.clone(), from }));
-            }
+            core.watches.started(id, revision);
             return Ok(());
         }
         if response.canceled() {
@@ -254,12 +252,8 @@ impl Stream {
         let Some(id) = self.ids.ours(response.watch_id()) else { return Ok(()) };
         let deletions = response.events().iter().filter(|event| event.event_type() == EventType::Delete);
         let deleted: Vec<_> = deletions.filter_map(Event::kv).map(|kv| (kv.key().into(), kv.mod_revision())).collect();
-        let last = deleted.last().map(|(_, at)| *at);
-        if !response.events().is_empty()
-            && let Some(Delivery { watchers, .. }) = core.watches.tells(id, last.unwrap_or(revision), last.is_some())
-        {
-            let notice = Notice::Changed { deleted };
-            watchers.into_iter().for_each(|watcher| watcher.tell(&notice));
+        if !response.events().is_empty() {
+            core.watches.changed(id, deleted);
         }
         Ok(())
     }
@@ -284,11 +278,8 @@ impl Stream {
             tracing::warn!(reason = &*printable(reason), "the session's fence key cannot be watched");
             return Ok(());
         }
-        ids.remove(&id);
-        let watchers = watches.remove(&key).map_or_else(Vec::new, |watch| watch.watchers);
         drop(state);
-        let notice = Notice::Denied { key, reason: reason.into() };
-        watchers.into_iter().for_each(|watcher| watcher.tell(&notice));
+        core.watches.denied(id, reason);
         Ok(())
     }
 

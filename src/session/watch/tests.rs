@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::{Coverage, LINGER, Notice, Scope, Sending, Watcher, Watches};
+use super::{LINGER, Notice, Scope, Sending, Watcher, Watches};
 use crate::name::Key;
 
 struct Deaf;
@@ -17,7 +17,7 @@ impl Watcher for Deaf {
 fn standing(watches: &Watches, key: &Key, watcher: &Arc<dyn Watcher>) -> i64 {
     assert!(watches.watch(key, Scope::Key, None, watcher.clone()).is_none());
     let Some(Sending::Create { id, .. }) = watches.next_request(Instant::now()) else { panic!("it is asked for") };
-    watches.tells(id, 10, false).expect("it is needed");
+    watches.started(id, 10);
     id
 }
 
@@ -25,11 +25,11 @@ fn standing(watches: &Watches, key: &Key, watcher: &Arc<dyn Watcher>) -> i64 {
 fn who_comes_again_hears_of_the_last_deletion() {
     let (watches, key, watcher) = (Watches::default(), Key::from(*b"key"), Arc::new(Deaf) as Arc<dyn Watcher>);
     let id = standing(&watches, &key, &watcher);
-    watches.tells(id, 12, true);
+    watches.changed(id, vec![(key.clone(), 12)]);
     watches.unwatch(&key, &watcher);
-    assert!(watches.tells(id, 15, true).expect("it lingers").watchers.is_empty());
+    watches.changed(id, vec![(key.clone(), 15)]);
     let told = watches.watch(&key, Scope::Key, None, watcher.clone());
-    assert!(matches!(told, Some(Coverage { from: 10, deleted: Some(15) })), "{told:?}");
+    assert!(matches!(told, Some(Notice::Covered { from: 10, deleted: Some(15), .. })), "{told:?}");
 }
 
 /// It could not tell which keys were deleted before.
@@ -38,10 +38,10 @@ fn a_watch_of_a_prefix_covers_a_later_watcher_from_its_last_deletion_on() {
     let (watches, key, watcher) = (Watches::default(), Key::from(*b"key"), Arc::new(Deaf) as Arc<dyn Watcher>);
     watches.watch(&key, Scope::Deletions, None, watcher.clone());
     let Some(Sending::Create { id, .. }) = watches.next_request(Instant::now()) else { panic!("it is asked for") };
-    watches.tells(id, 10, false);
-    watches.tells(id, 12, true);
+    watches.started(id, 10);
+    watches.changed(id, vec![(key.clone(), 12)]);
     let told = watches.watch(&key, Scope::Deletions, None, watcher);
-    assert!(matches!(told, Some(Coverage { from: 12, deleted: None })), "{told:?}");
+    assert!(matches!(told, Some(Notice::Covered { from: 12, deleted: None, .. })), "{told:?}");
 }
 
 /// Each event costs etcd and the client more than a new watch would.
@@ -50,11 +50,11 @@ fn a_watch_that_tells_nobody_of_two_deletions_is_closed() {
     let (watches, key, watcher) = (Watches::default(), Key::from(*b"key"), Arc::new(Deaf) as Arc<dyn Watcher>);
     let id = standing(&watches, &key, &watcher);
     watches.unwatch(&key, &watcher);
-    watches.tells(id, 12, true);
+    watches.changed(id, vec![(key.clone(), 12)]);
     assert!(watches.next_request(Instant::now()).is_none());
-    watches.tells(id, 15, true);
+    watches.changed(id, vec![(key.clone(), 15)]);
     assert!(matches!(watches.next_request(Instant::now()), Some(Sending::Cancel(closed)) if closed == id));
-    assert!(watches.tells(id, 18, true).is_none());
+    assert!(watches.watch(&key, Scope::Key, None, watcher).is_none());
 }
 
 /// Between two streams anything may have happened.
@@ -62,7 +62,7 @@ fn a_watch_that_tells_nobody_of_two_deletions_is_closed() {
 fn a_watch_that_broke_has_told_nothing() {
     let (watches, key, watcher) = (Watches::default(), Key::from(*b"key"), Arc::new(Deaf) as Arc<dyn Watcher>);
     let id = standing(&watches, &key, &watcher);
-    watches.tells(id, 12, true);
+    watches.changed(id, vec![(key.clone(), 12)]);
     watches.broken();
     assert!(watches.watch(&key, Scope::Key, None, watcher.clone()).is_none());
 }
