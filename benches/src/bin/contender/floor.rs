@@ -1,5 +1,6 @@
 //! The floor: single requests with the same client, and the time from a delete to its event on an open watch.
 
+pub mod crowd;
 pub mod listener;
 
 use std::time::Duration;
