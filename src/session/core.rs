@@ -85,32 +85,24 @@ impl Drop for FinishOnPanic<'_> {
 impl Core {
     /// Returns the present lease. Waits while there is none.
     pub(crate) async fn lease(&self) -> Result<Arc<Lease>> {
+        self.lease_unless(|_| None).await
+    }
+
+    /// The same, but does not wait for a lease that etcd refuses to grant.
+    pub(crate) async fn lease_or_refusal(&self) -> Result<Arc<Lease>> {
+        self.lease_unless(|refusal| Some(refusal.again())).await
+    }
+
+    async fn lease_unless(&self, fails: fn(&Arc<Error>) -> Option<Error>) -> Result<Arc<Lease>> {
         let mut phase = self.phase.subscribe();
         loop {
             match &*phase.borrow_and_update() {
                 Phase::Leased(lease) if lease.loss().is_none() => return Ok(lease.clone()),
                 Phase::Closing { .. } | Phase::Closed { .. } => return Err(Error::Closed),
+                Phase::Between { refusal: Some(refusal), .. } => fails(refusal).map_or(Ok(()), Err)?,
                 Phase::Leased(_) | Phase::Between { .. } => {}
             }
             phase.changed().await.expect("the session owns the channel");
-        }
-    }
-
-    /// The same, but does not wait for a lease that etcd refuses to grant.
-    pub(crate) async fn lease_or_refusal(&self) -> Result<Arc<Lease>> {
-        let mut phase = self.phase.subscribe();
-        let refusal = async {
-            loop {
-                if let Phase::Between { refusal: Some(refusal), .. } = &*phase.borrow_and_update() {
-                    return refusal.again();
-                }
-                phase.changed().await.expect("the session owns the channel");
-            }
-        };
-        tokio::select! {
-            biased;
-            lease = self.lease() => lease,
-            refusal = refusal => Err(refusal),
         }
     }
 
