@@ -1,12 +1,13 @@
-//! A named queue in a session, which every lock and election is made of: try, try for a while, list.
+//! A named queue in a session, which every lock and election is made of: wait, try, try for a while, list.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::grant::{Grant, Seal};
@@ -43,16 +44,15 @@ pub(crate) trait Wait: Send + Sync {
 #[derive(Clone, Debug)]
 pub(crate) struct QueueHandle {
     session: Session,
-    /// A name that cannot be one is refused when it is used.
-    name: Result<Arc<Name>, Box<str>>,
     view: Arc<QueueView>,
     waiting: fn() -> Waiting,
 }
 
 /// What all handles of a name in a session share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct QueueView {
-    name: OnceLock<Arc<Name>>,
+    /// A name that cannot be one is refused when it is used.
+    name: Result<Arc<Name>, Box<str>>,
     /// Thousands of waiters with the same wish share it.
     wish: Mutex<Weak<Wish>>,
     /// The last call has met others, so a try lists first.
@@ -63,14 +63,11 @@ pub(crate) struct QueueView {
 
 impl QueueHandle {
     pub(crate) fn new(session: &Session, name: &str) -> Self {
-        let (name, view) = match Name::new(session.core().namespace(), name) {
-            Ok(name) => {
-                let view: Arc<QueueView> = session.core().queue_views.get(name.prefix());
-                (Ok(view.name.get_or_init(|| Arc::new(name)).clone()), view)
-            }
-            Err(_) => (Err(name.into()), Arc::default()),
-        };
-        Self { session: session.clone(), name, view, waiting: || None }
+        let view = session.core().queue_views.get(name, || {
+            let name = Name::new(session.core().namespace(), name).map(Arc::new).map_err(|_| name.into());
+            QueueView { name, wish: Mutex::default(), contended: AtomicBool::new(false), request: Mutex::default() }
+        });
+        Self { session: session.clone(), view, waiting: || None }
     }
 
     pub(super) fn new_waiting(&self) -> Waiting {
@@ -91,7 +88,7 @@ impl QueueHandle {
     }
 
     pub(crate) fn name(&self) -> Result<Arc<Name>> {
-        match &self.name {
+        match &self.view.name {
             Ok(name) => Ok(name.clone()),
             Err(name) => Name::new("", name).map(Arc::new),
         }
@@ -99,7 +96,27 @@ impl QueueHandle {
 
     /// The name as it was given.
     pub(crate) fn as_str(&self) -> &str {
-        self.name.as_ref().map_or_else(|name| &**name, |name| name.as_str())
+        self.view.name.as_ref().map_or_else(|name| &**name, |name| name.as_str())
+    }
+
+    pub(crate) async fn lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<G> {
+        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        self.hold(&mut claim, &mut self.new_waiting()).await?;
+        Ok(self.grant(*claim))
+    }
+
+    /// Waits for at most `limit`. If that is short, etcd still has the time to answer that the lock is free.
+    pub(crate) async fn try_lock_for<G: Grant>(
+        &self,
+        rule: Rule,
+        value: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Option<G>> {
+        let begun = Instant::now();
+        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
+        let held = timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_waiting())).await;
+        held.map_or_else(|_| Ok(self.not_free()), |held| held.map(|()| Some(self.grant(*claim))))
     }
 
     pub(crate) async fn try_lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Option<G>> {
@@ -140,12 +157,20 @@ impl QueueHandle {
         Ok(Box::new(Claim::new(&self.session, wish)))
     }
 
+    /// Waits until the claim is granted. Cancel safe.
+    pub(super) async fn hold(&self, claim: &mut Claim, waiting: &mut Waiting) -> Result<()> {
+        match waiting {
+            Some(waiting) => waiting.hold(self, claim).await,
+            None => claim.reach(Progress::Granted).await.map(drop),
+        }
+    }
+
     pub(super) fn grant<G: Grant>(&self, claim: Claim) -> G {
         self.view.contended.store(claim.met_others(), Ordering::Relaxed);
         G::of(Guard::of(claim), Seal(()))
     }
 
-    pub(super) fn not_free<G>(&self) -> Option<G> {
+    fn not_free<G>(&self) -> Option<G> {
         self.view.contended.store(true, Ordering::Relaxed);
         None
     }

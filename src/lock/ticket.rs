@@ -2,12 +2,9 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::Duration;
-
-use tokio::time::{Instant, timeout};
 
 use super::grant::Grant;
-use super::queue_handle::{ANSWER, QueueHandle, Waiting};
+use super::queue_handle::{QueueHandle, Waiting};
 use crate::engine::messages::Patience;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
@@ -75,11 +72,7 @@ impl<G: Grant> Ticket<G> {
     ///
     /// Cancel safe. If you drop the future, you keep your place.
     pub async fn granted(&mut self) -> Result<G> {
-        let claim = self.claim.as_mut().expect(SPENT);
-        let granted = match &mut self.waiting {
-            Some(waiting) => waiting.hold(&self.queue, claim).await,
-            None => claim.reach(Progress::Granted).await.map(drop),
-        };
+        let granted = self.queue.hold(self.claim.as_mut().expect(SPENT), &mut self.waiting).await;
         // It may watch something, or have sent for another place.
         self.waiting = self.queue.new_waiting();
         granted.map(|()| self.queue.grant(*self.claim.take().expect(SPENT)))
@@ -114,32 +107,10 @@ impl<G> fmt::Debug for Ticket<G> {
 }
 
 impl QueueHandle {
-    pub(crate) async fn lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<G> {
-        let mut ticket = self.enter(rule, value)?;
-        ticket.granted().await
-    }
-
     pub(crate) async fn enqueue<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
         let mut claim = self.claim(rule, value, Patience::Wait)?;
         claim.reach(Progress::Queued).await?;
         Ok(self.ticket(claim))
-    }
-
-    /// Waits for at most `limit`. If that is short, etcd still has the time to answer that the lock is free.
-    pub(crate) async fn try_lock_for<G: Grant>(
-        &self,
-        rule: Rule,
-        value: Vec<u8>,
-        limit: Duration,
-    ) -> Result<Option<G>> {
-        let begun = Instant::now();
-        let mut claim = self.claim(rule, value, Patience::Wait)?;
-        claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
-        let mut ticket = self.ticket(claim);
-        match timeout(limit.saturating_sub(begun.elapsed()), ticket.granted()).await {
-            Ok(granted) => granted.map(Some),
-            Err(_) => Ok(self.not_free()),
-        }
     }
 
     /// A place that is not in the queue yet, unless an earlier call has just given it up.

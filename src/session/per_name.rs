@@ -10,7 +10,7 @@ pub(crate) struct PerName(Mutex<HashMap<Box<str>, Weak<dyn Any + Send + Sync>>>)
 
 impl PerName {
     /// Returns the value of this name, or a new one if nobody has it.
-    pub(crate) fn get<T: Any + Default + Send + Sync>(&self, name: &str) -> Arc<T> {
+    pub(crate) fn get<T: Any + Send + Sync>(&self, name: &str, new: impl FnOnce() -> T) -> Arc<T> {
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(value) = values.get(name).and_then(Weak::upgrade) {
             return value.downcast().expect("all values have one type");
@@ -19,7 +19,7 @@ impl PerName {
         if values.len() == values.capacity() {
             values.retain(|_, value| value.strong_count() > 0);
         }
-        let value = Arc::<T>::default();
+        let value = Arc::new(new());
         let weak: Weak<T> = Arc::downgrade(&value);
         values.insert(name.into(), weak);
         value
