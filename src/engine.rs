@@ -129,6 +129,11 @@ impl Engine {
         self.common.fence
     }
 
+    /// Returns whether a place is known to have created this key. The engine checks such keys itself after a break.
+    pub(crate) fn has_created(&self, key: &[u8]) -> bool {
+        self.queues.get(prefix_of(key)).is_some_and(|queue| queue.has_created(key))
+    }
+
     pub(crate) fn needs_sweep(&self) -> bool {
         !self.unswept.is_empty()
     }
@@ -177,11 +182,14 @@ impl Engine {
 
     /// Passes a report to the queue in which `key` lies.
     fn report<T>(&mut self, key: &[u8], report: impl FnOnce(&mut Queue, &mut Common) -> T) -> Option<T> {
-        let slash = key.iter().rposition(|byte| *byte == b'/')?;
-        let queue = self.queues.get_mut(&key[..=slash])?;
+        let queue = self.queues.get_mut(prefix_of(key))?;
         if self.changed.last() != Some(&queue.prefix) {
             self.changed.push(queue.prefix.clone());
         }
         Some(report(queue, &mut self.common))
     }
+}
+
+fn prefix_of(key: &[u8]) -> &[u8] {
+    &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }

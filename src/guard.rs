@@ -69,7 +69,6 @@ pub struct Guard {
 struct Hold {
     place: Arc<PlaceView>,
     token: FencingToken,
-    key: Box<str>,
     /// How many guards share this hold. The last one releases it. Zero if the hold was released without them.
     guards: AtomicUsize,
     /// How many writes may still arrive at etcd under the condition of this hold: conditions that were given out, and
@@ -83,9 +82,8 @@ impl Guard {
     /// Creates the guard of a place that holds.
     pub(crate) fn of(claim: Claim) -> Self {
         let (session, place, token, holding) = claim.into_hold();
-        let key = String::from_utf8_lossy(&place.key).into();
         let (guards, writes) = (AtomicUsize::new(1), Mutex::new(Some(0)));
-        let hold = Hold { place, token, key, guards, writes, holding };
+        let hold = Hold { place, token, guards, writes, holding };
         Self { hold: Arc::new(hold), session, left: AtomicBool::new(false) }
     }
 
@@ -99,7 +97,7 @@ impl Guard {
     /// hold has ended, the session may use the same key for another one.
     #[must_use]
     pub fn key(&self) -> &str {
-        &self.hold.key
+        str::from_utf8(&self.hold.place.key).expect("a key is a name and hexadecimal numbers")
     }
 
     /// Returns the name of the lock, without the session's namespace.

@@ -95,18 +95,8 @@ struct Pool {
     /// The next number that nobody has had.
     next: u64,
     free: BinaryHeap<Reverse<u64>>,
-    /// Who has which number.
-    owners: HashMap<u64, Owner>,
-}
-
-#[derive(Debug)]
-enum Owner {
-    /// A key that the pool does not know.
-    Unnamed,
-    /// A key that will be created, after this revision.
-    Waits(Key, Revision),
-    /// A key that was created.
-    Entered(Key),
+    /// The numbers in use, each with a revision after which its key is created.
+    taken: HashMap<u64, Revision>,
 }
 
 impl Numbers {
@@ -119,22 +109,14 @@ impl Numbers {
                 pool.next - 1
             }
         };
-        pool.owners.insert(number, Owner::Unnamed);
+        pool.taken.insert(number, 0);
         number
     }
 
-    /// Says which key has the number. It does not exist yet, and the history has reached the revision `at`.
-    pub(crate) fn name(&self, number: u64, key: &Key, at: Revision) {
-        self.lock().owners.insert(number, Owner::Waits(key.clone(), at));
-    }
-
-    /// The key with this number was created.
-    pub(crate) fn entered(&self, number: u64) {
-        if let Some(owner) = self.lock().owners.get_mut(&number)
-            && let Owner::Waits(key, _) = owner
-        {
-            *owner = Owner::Entered(key.clone());
-        }
+    /// The key with this number does not exist yet, and the history has reached the revision `at`. So all earlier keys
+    /// with this number were created up to then.
+    pub(crate) fn date(&self, number: u64, at: Revision) {
+        self.lock().taken.insert(number, at);
     }
 
     /// Returns a number that no request on its way uses any more.
@@ -145,20 +127,15 @@ impl Numbers {
 
     /// Its key is gone, and nobody gets it again.
     pub(crate) fn retire(&self, number: u64) {
-        self.lock().owners.remove(&number);
+        self.lock().taken.remove(&number);
     }
 
     /// Returns the revision up to which nobody here can have created `key`, which exists on `lease`. Returns `None` if
-    /// it belongs to somebody here.
+    /// there is none.
     pub(crate) fn strange_until(&self, key: &[u8], lease: i64) -> Option<Revision> {
         let tail = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         let number = number_of(std::str::from_utf8(tail).ok()?, lease)?;
-        match self.lock().owners.get(&number) {
-            Some(Owner::Unnamed) => None,
-            Some(Owner::Entered(own)) if **own == *key => None,
-            Some(Owner::Waits(own, at)) if **own == *key => Some(*at),
-            _ => Some(Revision::MAX),
-        }
+        Some(self.lock().taken.get(&number).copied().unwrap_or(Revision::MAX)).filter(|until| *until > 0)
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
@@ -271,15 +248,13 @@ mod tests {
 
     #[test]
     fn a_key_is_strange_unless_its_number_is_its_own() {
-        let (numbers, own) = (Numbers::default(), Key::from(*b"a/1f-0"));
+        let numbers = Numbers::default();
         let number = numbers.take();
         let strange = |key: &str| numbers.strange_until(key.as_bytes(), 31);
-        assert_eq!(strange("a/1f-0"), None, "nobody said which key it is");
-        numbers.name(number, &own, 7);
-        assert_eq!(strange("a/1f-0"), Some(7), "it does not exist yet, so an older one is not its own");
-        numbers.entered(number);
-        assert_eq!(strange("a/1f-0"), None);
-        assert!(strange("b/1f-0").is_some() && strange("a/1f-1").is_some());
+        assert_eq!(strange("a/1f-0"), None, "nobody said since when");
+        numbers.date(number, 7);
+        assert_eq!([strange("a/1f-0"), strange("b/1f-0")], [Some(7); 2], "an older key is not its own");
+        assert_eq!(strange("a/1f-1"), Some(Revision::MAX));
         assert_eq!(strange("b/leader"), None, "the user's own key");
         numbers.give_back(number);
         assert!(strange("a/1f-0").is_some());

@@ -4,7 +4,7 @@
 //! 2. No key can be created in the past. So a list of all keys up to some revision stays complete, whatever is lost or
 //!    delayed afterwards. Its keys can only vanish.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::iter::from_fn;
 
 use super::messages::{Listed, RequestId};
@@ -14,8 +14,8 @@ use crate::name::{Key, Revision};
 #[derive(Default)]
 pub(super) struct Line {
     /// One row for each lane, and one for [`GIVEN`] keys. So nobody has to walk past keys that it does not wait for.
-    rows: [BTreeMap<(Revision, Key), Listed>; 3],
-    index: HashMap<Key, Known>,
+    rows: [BTreeSet<(Revision, Key)>; 3],
+    index: HashMap<Key, Box<Known>>,
     /// For each lane, the create revisions of which the line has all keys.
     complete: [Span; 2],
     /// Deletions that the replies on their way may not know.
@@ -27,10 +27,9 @@ pub(super) struct Line {
 /// The row of the session's own keys whose holders have handed over. Only candidates wait for them.
 const GIVEN: usize = 2;
 
-#[derive(Clone, Copy)]
 struct Known {
+    listed: Listed,
     row: usize,
-    created: Revision,
     seen: Revision,
 }
 
@@ -55,12 +54,15 @@ impl Line {
         if let Some(gone) = self.deleted.get(key).filter(|gone| created <= gone.until) {
             return Err(gone.at);
         }
-        let known = self.index.entry(key.clone()).or_insert(Known { row: Lane::of(key) as usize, created, seen: at });
-        if known.created != created {
-            return Err(known.created);
+        match self.index.get_mut(key) {
+            Some(known) if known.listed.created != created => return Err(known.listed.created),
+            Some(known) => (known.listed, known.seen) = (listed, known.seen.max(at)),
+            None => {
+                let row = Lane::of(key) as usize;
+                self.rows[row].insert((created, key.clone()));
+                self.index.insert(key.clone(), Box::new(Known { listed, row, seen: at }));
+            }
         }
-        known.seen = known.seen.max(at);
-        self.rows[known.row].insert((created, key.clone()), listed);
         Ok(())
     }
 
@@ -74,9 +76,10 @@ impl Line {
 
     /// Removes the key of this name if it was created up to `until`.
     pub(super) fn remove(&mut self, key: &Key, until: Revision) -> Option<Listed> {
-        let known = *self.index.get(key).filter(|known| known.created <= until)?;
-        self.index.remove(key);
-        self.rows[known.row].remove(&(known.created, key.clone()))
+        let created = self.created(key).filter(|created| *created <= until)?;
+        let known = self.index.remove(key)?;
+        self.rows[known.row].remove(&(created, key.clone()));
+        Some(known.listed)
     }
 
     /// Forgets the deletions that this request and all later ones know.
@@ -92,7 +95,7 @@ impl Line {
     /// The holder of this key has handed over.
     pub(super) fn give(&mut self, key: &Key) {
         let known = self.index.get_mut(key).expect("the line has the key of every holder");
-        let entry = self.rows[known.row].remove_entry(&(known.created, key.clone()));
+        let entry = self.rows[known.row].take(&(known.listed.created, key.clone()));
         self.rows[GIVEN].extend(entry);
         known.row = GIVEN;
     }
@@ -116,7 +119,7 @@ impl Line {
 
     /// Keeps only the session's own keys, and marks them as unseen.
     pub(super) fn forget(&mut self, is_own: impl Fn(&Key) -> bool) {
-        self.rows.iter_mut().for_each(|row| row.retain(|(_, key), _| is_own(key)));
+        self.rows.iter_mut().for_each(|row| row.retain(|(_, key)| is_own(key)));
         self.index.retain(|key, _| is_own(key));
         self.index.values_mut().for_each(|known| known.seen = 0);
         (self.complete, self.deleted, self.deletions) = Default::default();
@@ -145,7 +148,7 @@ impl Line {
     }
 
     pub(super) fn created(&self, key: &Key) -> Option<Revision> {
-        self.index.get(key).map(|known| known.created)
+        self.index.get(key).map(|known| known.listed.created)
     }
 
     /// Returns the newest revision at which a key is known to have existed, or 0.
@@ -163,6 +166,6 @@ impl Line {
 
     fn row(&self, row: usize, Span { since, until }: Span) -> impl DoubleEndedIterator<Item = &Listed> {
         let after = |revision: Revision| (revision + 1, Key::default());
-        self.rows[row].range(after(since)..after(until.max(since))).map(|(_, listed)| listed)
+        self.rows[row].range(after(since)..after(until.max(since))).map(|(_, key)| &self.index[key].listed)
     }
 }

@@ -113,7 +113,7 @@ pub(crate) enum News {
     /// It waits for the key with this create revision, which may have no lease.
     Stray(Key, Revision),
     /// It holds. If it had to wait, this names what has ended the wait.
-    Granted(Option<&'static str>),
+    Granted(Option<Cause>),
     /// Its key was not seen since the watch stream was interrupted. `Granted` or `Ended` follows.
     Doubted,
     /// Why it is about to be refused.
@@ -125,6 +125,16 @@ pub(crate) enum News {
     Left(Deletion),
     /// Nothing more will happen.
     Forgotten,
+}
+
+/// What has ended a wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// A place of the same session has handed over.
+    Memory,
+    Receipt,
+    Event,
+    List,
 }
 
 /// Why a place neither waits nor holds any more.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::line::Line;
-use super::messages::{Failure, News, Op, Output, PlaceId, Reply, Request, RequestId, Terms};
+use super::messages::{Cause, Failure, News, Op, Output, PlaceId, Reply, Request, RequestId, Terms};
 use super::rule::{Lane, Rule};
 use crate::error::Loss;
 use crate::name::{Key, Name, Numbers, Revision};
@@ -40,7 +40,8 @@ pub(super) struct Queue {
     pub(super) is_stalled: bool,
     /// The prefix of the session's keys in each lane.
     own: [Key; 2],
-    places: BTreeMap<PlaceId, Place>,
+    /// Boxed, because half of each node stays empty if the keys come in their order.
+    places: BTreeMap<PlaceId, Box<Place>>,
     owners: HashMap<Key, PlaceId>,
     requests: BTreeMap<RequestId, Sent>,
     /// Places whose [`Step`] has to be sent.
@@ -71,8 +72,8 @@ struct Place {
     step: Step,
     /// For a try: how many more times it may enter under a condition.
     tries: Option<u8>,
-    /// The request for its step, while that is on its way.
-    request: Option<RequestId>,
+    /// The request for its step is on its way.
+    has_request: bool,
     failures: u32,
     /// It has asked which kind of lock came first.
     is_vetted: bool,
@@ -126,7 +127,7 @@ struct Facts {
     /// A receipt has no revision that `as_of` could show. It stands here until a later request than this has listed.
     new_receipt: Option<RequestId>,
     /// What has last made room, for the metrics.
-    cause: Option<&'static str>,
+    cause: Option<Cause>,
 }
 
 /// Who waits, and what is watched and read for them.
@@ -138,6 +139,8 @@ struct Waits {
     untold: Vec<PlaceId>,
     /// The place whose predecessors are watched.
     followed: Option<PlaceId>,
+    /// Who was last told of a key that may have no lease, and its create revision.
+    stray: Option<(PlaceId, Revision)>,
     /// Each with the revision after which it reports all deletions, once it has begun.
     watches: BTreeMap<Key, Option<Revision>>,
     /// The key whose owner was asked for its receipt.
@@ -200,6 +203,10 @@ impl Queue {
         self.places.is_empty() && self.requests.is_empty() && self.waits.watches.is_empty()
     }
 
+    pub(super) fn has_created(&self, key: &[u8]) -> bool {
+        self.owners.get(key).is_some_and(|id| matches!(self.places[id].stage, Stage::Waits(_) | Stage::Holds))
+    }
+
     pub(super) fn replied(&mut self, common: &mut Common, id: RequestId, reply: Reply) {
         let Some(Sent { copies, .. }) = self.requests.get_mut(&id) else { return };
         *copies -= 1;
@@ -210,11 +217,12 @@ impl Queue {
 
     pub(super) fn hurry(&mut self, common: &mut Common, id: PlaceId) {
         let Some(place) = self.places.get(&id) else { return };
-        let mut deletions = self.requests.iter().filter_map(|(id, sent)| match &sent.request.op {
-            Op::Leave { keys, .. } if keys.contains(&place.key) => Some(*id),
-            _ => None,
-        });
-        if let Some(request) = place.request.or_else(|| deletions.next()) {
+        let is_its_own = |request: &Request| match &request.op {
+            Op::Leave { keys, .. } => keys.contains(&place.key),
+            Op::List { .. } | Op::Check(_) => false,
+            _ => request.place == id,
+        };
+        if let Some((&request, _)) = self.requests.iter().find(|(_, sent)| is_its_own(&sent.request)) {
             self.copy(common, request);
         }
     }
@@ -230,6 +238,7 @@ impl Queue {
 
     pub(super) fn sweep(&mut self, common: &mut Common) {
         self.age_places();
+        self.due.shrink_to_fit();
         self.exits.batches.clear();
         // All waiters depend on this read, and the member that was asked may hang.
         self.waits.read = self.waits.read.map(|(read, sweeps)| (read, sweeps + 1));
@@ -285,7 +294,7 @@ impl Queue {
         // A deletion needs no turn, because it lets others go on.
         let has_turn = !matches!(op, Op::Leave { .. });
         common.turns -= usize::from(has_turn);
-        let Place { rule, failures, .. } = self.places[&place];
+        let Place { rule, failures, .. } = *self.places[&place];
         let (id, terms, name) = (common.next_id(), common.terms.clone(), self.name.clone());
         let request = Arc::new(Request { id, terms, name, place, rule, failures, op });
         self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_turn });

@@ -2,6 +2,8 @@
 //!
 //! > A place holds when the weights of all older keys that it waits for, and its own, come to `permits` at most.
 
+use std::num::NonZeroU32;
+
 use crate::error::Error;
 use crate::kind::Kind;
 
@@ -26,7 +28,7 @@ pub(crate) enum Lane {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stated {
     pub(crate) kind: Kind,
-    pub(crate) weight: Option<u32>,
+    pub(crate) weight: Option<NonZeroU32>,
     pub(crate) capacity: Option<u32>,
 }
 
@@ -67,7 +69,7 @@ impl Rule {
     /// Returns the weight of an older key. A key that states none, or one of another capacity, takes all permits.
     pub(crate) fn weigh(&self, stated: Option<Stated>) -> u32 {
         let weight = stated.filter(|_| self.mismatch(stated).is_none()).and_then(|stated| stated.weight);
-        weight.filter(|weight| *weight > 0).unwrap_or(self.permits)
+        weight.map_or(self.permits, u32::from)
     }
 
     /// Returns whether its weight fits beside `ahead`.
@@ -94,7 +96,11 @@ impl Rule {
     /// Returns what the value of its key states.
     pub(crate) fn stated(&self) -> Stated {
         let shared = |number| (self.kind == Kind::Semaphore).then_some(number);
-        Stated { kind: self.kind, weight: shared(self.weight), capacity: shared(self.permits) }
+        Stated {
+            kind: self.kind,
+            weight: shared(self.weight).and_then(NonZeroU32::new),
+            capacity: shared(self.permits),
+        }
     }
 
     /// Returns an error if this place cannot share the queue with such a key. Only semaphores and members of groups
@@ -123,7 +129,7 @@ mod tests {
     fn a_key_without_a_weight_or_of_another_capacity_fills_a_semaphore() {
         let (rule, three) = (Rule::semaphore(4, 1), Rule::semaphore(4, 3).stated());
         assert_eq!(rule.weigh(Some(three)), 3);
-        for stated in [None, Some(Stated { weight: Some(0), ..three }), Some(Rule::semaphore(5, 1).stated())] {
+        for stated in [None, Some(Stated { weight: None, ..three }), Some(Rule::semaphore(5, 1).stated())] {
             assert_eq!(rule.weigh(stated), 4);
         }
     }

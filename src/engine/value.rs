@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -46,6 +47,7 @@ pub(crate) struct Seal {
 impl<'a> Value<'a> {
     pub(crate) fn new(identity: &'a str, rule: Rule) -> Self {
         let Stated { kind, weight, capacity } = rule.stated();
+        let weight = weight.map(u32::from);
         Self { identity: identity.into(), kind, weight, capacity, since: None, member: None, direct: None, seal: None }
     }
 
@@ -75,7 +77,7 @@ impl<'a> Value<'a> {
     }
 
     pub(crate) fn stated(&self) -> Stated {
-        Stated { kind: self.kind, weight: self.weight, capacity: self.capacity }
+        Stated { kind: self.kind, weight: self.weight.and_then(NonZeroU32::new), capacity: self.capacity }
     }
 
     /// A seal that cannot be read counts as none.

@@ -53,7 +53,7 @@ impl Clone for Lost {
 
 impl fmt::Debug for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys: Vec<&str> = self.holds.iter().map(|hold| &*hold.key).collect();
+        let keys: Vec<_> = self.holds.iter().map(|hold| String::from_utf8_lossy(&hold.place.key)).collect();
         f.debug_struct("Lost").field("keys", &keys).finish_non_exhaustive()
     }
 }

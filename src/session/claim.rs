@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::handle::Session;
 use super::place_view::{PlaceView, Progress, Status};
-use crate::engine::messages::{End, Wish};
+use crate::engine::messages::{Cause, End, Wish};
 use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
 use crate::owner::lease_beside_value;
@@ -28,8 +28,6 @@ pub(crate) struct Claim {
     place: Option<Arc<PlaceView>>,
     /// The lease under which it has last been in the queue, until it has reported that loss.
     lost: Option<i64>,
-    /// The last predecessor that may have no lease.
-    stray: Option<Revision>,
     waiting: Waiting,
 }
 
@@ -38,7 +36,7 @@ impl Claim {
     pub(crate) fn new(session: &Session, wish: Arc<Wish>) -> Self {
         let waiting = Waiting::new(wish.rule.kind, wish.name.as_str(), session.identity());
         let place = session.core().take_over(&wish);
-        let claim = Self { session: session.clone(), wish, place, lost: None, stray: None, waiting };
+        let claim = Self { session: session.clone(), wish, place, lost: None, waiting };
         claim.place.iter().for_each(|place| claim.waiting.under(&place.key));
         claim
     }
@@ -126,7 +124,14 @@ impl Claim {
         let Status { created, cause, .. } = *place.status();
         let (key, token) = (String::from_utf8_lossy(&place.key), FencingToken(created.expect("a holder has a key")));
         // If a subscriber or a recorder panics here, the claim still gives the place up.
-        cause.into_iter().for_each(|cause| self.waiting.handed_over(cause));
+        if let Some(cause) = cause {
+            self.waiting.handed_over(match cause {
+                Cause::Memory => "memory",
+                Cause::Receipt => "receipt",
+                Cause::Event => "event",
+                Cause::List => "list",
+            });
+        }
         let holding = self.waiting.granted(self.wish.name.as_str(), self.session.identity(), &key, token);
         self.place = None;
         (self.session.clone(), place, token, holding)
@@ -148,10 +153,7 @@ impl Claim {
     }
 
     /// The whole queue waits until somebody deletes a key without a lease. Lists without values do not tell every lease.
-    fn warn_of(&mut self, (key, created): (Key, Revision)) {
-        if self.stray.replace(created) == Some(created) {
-            return;
-        }
+    fn warn_of(&self, (key, created): (Key, Revision)) {
         let (core, name, waiting) = (self.session.core().clone(), self.wish.name.clone(), self.waiting.clone());
         self.session.core().runtime.spawn(async move {
             let key = &*key;

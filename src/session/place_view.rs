@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::direct::handover::{OVERDUE, SealedKey};
 use super::lease::Lease;
 use crate::clock::{Moment, nap};
-use crate::engine::messages::{Deletion, End, News, PlaceId, Wish};
+use crate::engine::messages::{Cause, Deletion, End, News, PlaceId, Wish};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 
@@ -51,14 +51,12 @@ pub(crate) struct Status {
     pub(super) is_forgotten: bool,
     /// Why its last request has failed, or why it is refused.
     pub(super) error: Option<Box<Error>>,
-    /// Since when etcd refuses to delete its key.
-    pub(super) refused: Option<Instant>,
     pub(super) ahead: Option<usize>,
     pub(super) stray: Option<Box<(Key, Revision)>>,
-    pub(super) cause: Option<&'static str>,
-    /// For direct hand-over: the secret of its key, and when it has told it.
+    pub(super) cause: Option<Cause>,
+    /// For direct hand-over: the secret of its key, and whether it has told it.
     pub(super) sealed: Option<Box<SealedKey>>,
-    pub(super) gave: Option<Instant>,
+    pub(super) gave: bool,
     pub(super) resignation: Resignation,
 }
 
@@ -86,18 +84,22 @@ impl Status {
             News::Gave => {
                 if let Some((sealed, created)) = self.sealed.take().zip(self.created) {
                     // Nobody may find the guard valid once the receipt is on its way.
-                    (self.ended, self.gave) = (Some((End::Released, Moment::now())), Some(Instant::now()));
+                    (self.ended, self.gave) = (Some((End::Released, Moment::now())), true);
                     sealed.release(created);
                 }
             }
-            News::Ended(end) => (self.ended, self.sealed) = (Some((end, Moment::now())), None),
+            News::Ended(end) => (self.ended, self.sealed) = (self.ended.or(Some((end, Moment::now()))), None),
             // By then, whoever got the receipt may have deleted the key.
-            News::Left(_) if self.gave.is_some_and(|gave| gave.elapsed() >= OVERDUE) => {
+            News::Left(_) if self.gave && self.since_end() >= OVERDUE => {
                 self.deletion = Some(Deletion::Confirmed);
             }
-            News::Left(deletion) => (self.deletion, self.refused) = (self.deletion.or(Some(deletion)), None),
+            News::Left(deletion) => self.deletion = self.deletion.or(Some(deletion)),
             News::Forgotten => self.is_forgotten = true,
         }
+    }
+
+    pub(super) fn since_end(&self) -> Duration {
+        self.ended.map_or(Duration::ZERO, |(_, at)| Moment::now().since(at))
     }
 
     /// Returns whether the key is deleted, never existed, or is left to a lease that has ended.

@@ -13,7 +13,7 @@ use etcd_client::{Error, LeaseTimeToLiveOptions};
 
 impl Core {
     /// Asks etcd until it has answered. Ends the lease if the history was rewound.
-    pub(super) async fn doubt_history(&self) {
+    pub(super) async fn doubt_history(self: &Arc<Self>) {
         let mut delays = retry::delays();
         loop {
             let lease = match &*self.phase.borrow() {
@@ -38,7 +38,7 @@ impl Core {
 
     /// Returns whether the session's own keys are as it left them: the fence key is not an older one, and the lease has
     /// no key that the session has deleted.
-    async fn is_as_it_was(&self, lease: &Arc<Lease>) -> Result<bool, Option<Error>> {
+    async fn is_as_it_was(self: &Arc<Self>, lease: &Arc<Lease>) -> Result<bool, Option<Error>> {
         let known = lease.fence();
         if self.modified(self.fence_key(lease.id).into_bytes()).await?.is_some_and(|(_, modified)| modified < known) {
             return Ok(false);
@@ -46,7 +46,9 @@ impl Core {
         let mut client = self.client.lease_client();
         let options = LeaseTimeToLiveOptions::new().with_keys();
         let found = self.call(client.time_to_live(lease.id, Some(options))).await?;
-        for key in found.keys() {
+        let mut keys: Vec<_> = found.keys().iter().collect();
+        self.report(|places| keys.retain(|key| !places.engine.has_created(key)));
+        for key in keys {
             if self.is_revived(key, lease.id).await? {
                 return Ok(false);
             }

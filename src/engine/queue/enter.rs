@@ -26,7 +26,7 @@ impl Queue {
         let (id, number) = (common.next_id(), common.numbers.take());
         let key = self.name.key(rule.lane().prefix(), common.terms.lease, number);
         let (value, taken_at) = fill(&key);
-        common.numbers.name(number, &key, taken_at);
+        common.numbers.date(number, taken_at);
         let (step, tries) = match patience {
             Patience::Wait => (Step::Enter, None),
             Patience::Try => (Step::Try(0), Some(TRIES)),
@@ -41,14 +41,14 @@ impl Queue {
             stage: Stage::Enters,
             step,
             tries,
-            request: None,
+            has_request: false,
             failures: 0,
             is_vetted: false,
             may_exist: false,
             may_reappear: false,
             may_vanish: false,
         };
-        self.places.insert(id, place);
+        self.places.insert(id, Box::new(place));
         self.owners.insert(key.clone(), id);
         self.due.push_back(id);
         (id, key)
@@ -75,13 +75,14 @@ impl Queue {
                 Step::Fence => Op::Fence,
                 Step::Vet => Op::Vet,
             };
-            self.place(id).request = Some(self.send(common, id, op));
+            self.place(id).has_request = true;
+            self.send(common, id, op);
         }
     }
 
     pub(super) fn step_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
         let (id, place) = (request.place, self.place(request.place));
-        place.request = None;
+        place.has_request = false;
         place.may_exist |= matches!(reply, Reply::Entered { .. } | Reply::Failed(Failure::Full));
         if place.stage == Stage::Ended {
             return self.leave(common, id);
@@ -113,14 +114,13 @@ impl Queue {
         listing: Option<Listing>,
     ) {
         let id = sent.place;
-        let Place { ref key, number, rule, step, tries, .. } = self.places[&id];
+        let Place { ref key, rule, step, tries, .. } = *self.places[&id];
         let own =
             Listed { key: key.clone(), created, lease: common.terms.lease, stated: Some(rule.stated()), seal: None };
         let ahead = listing.as_ref().map_or(self.line.len().max(self.facts.length), |listing| listing.length);
         if !self.saw(common, own, at) {
             return self.end(common, id, End::KeyGone);
         }
-        common.numbers.entered(number);
         common.tell(id, News::Entered { created, ahead: tries.is_none().then_some(ahead) });
         self.waits.young[0].push(id);
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
@@ -165,7 +165,7 @@ impl Queue {
 
     /// Returns whether the keys of a list that are older than `created` leave room for a place.
     fn has_room(&self, id: PlaceId, listing: &Listing, created: Revision) -> bool {
-        let Place { key, rule, .. } = &self.places[&id];
+        let Place { key, rule, .. } = &*self.places[&id];
         let older = listing.keys.iter().filter(|listed| listed.created < created && listed.key != *key);
         rule.has_room(older.map(|listed| rule.weigh(listed.stated)).fold(0, u32::saturating_add))
     }
@@ -183,7 +183,7 @@ impl Queue {
     }
 
     fn vetted(&mut self, common: &mut Common, id: PlaceId, listing: &Listing) {
-        let Place { rule, stage, .. } = self.places[&id];
+        let Place { rule, stage, .. } = *self.places[&id];
         let oldest = listing.keys.iter().filter(|listed| listed.stated.is_some()).min_by_key(|listed| listed.created);
         match oldest.and_then(|oldest| rule.mismatch(oldest.stated)) {
             Some(error) if stage != Stage::Holds => {
@@ -196,7 +196,7 @@ impl Queue {
 
     /// Lets a place go on when neither the fence nor another kind of lock is in its way.
     fn resume(&mut self, common: &mut Common, id: PlaceId) {
-        match self.places[&id] {
+        match *self.places[&id] {
             Place { stage: Stage::Enters, tries: Some(1..), .. } => self.take_step(id, Step::Try(0)),
             Place { stage: Stage::Enters, .. } => self.take_step(id, Step::Enter),
             Place { stage: Stage::Waits(_), .. } => {

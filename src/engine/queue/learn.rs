@@ -6,7 +6,7 @@
 
 use super::{Common, Facts, Place, Queue, Stage, Step, TRIES};
 use crate::engine::line::{Absence, Span};
-use crate::engine::messages::{End, Failure, Listed, Listing, News, Op, Output, Reply, Request};
+use crate::engine::messages::{Cause, End, Failure, Listed, Listing, News, Op, Output, Reply, Request};
 use crate::error::{Error, Loss, code};
 use crate::name::{Key, Revision};
 
@@ -63,7 +63,7 @@ impl Queue {
 
     fn listed_at(&mut self, request: &Request, at: Revision) {
         self.facts.new_receipt.take_if(|last_sent| *last_sent < request.id);
-        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some("list"));
+        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some(Cause::List));
     }
 
     /// Notes that a key existed at a revision. Returns `false` if it is known to be gone.
@@ -73,7 +73,7 @@ impl Queue {
             self.gone(common, key, Absence { until: listed.created - 1, at: listed.created });
         }
         if let Some(&id) = self.owners.get(key) {
-            let Place { taken_at, stage, .. } = self.places[&id];
+            let Place { taken_at, stage, .. } = *self.places[&id];
             let doubted = self.line.created(key).filter(|_| self.line.seen(key) == 0);
             if listed.created <= taken_at || Some(listed.created) < doubted {
                 // An earlier key of this name. Only an old reply can show it, or another history.
@@ -94,7 +94,7 @@ impl Queue {
 
     /// A key with this lease was gone at this revision.
     fn made_room(&mut self, common: &Common, lease: i64, at: Revision) {
-        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some("event"));
+        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some(Cause::Event));
         if [0, common.terms.lease].contains(&lease) {
             self.facts.alarm = self.facts.alarm.max(at);
         }
@@ -123,7 +123,8 @@ impl Queue {
     pub(in crate::engine) fn receipt(&mut self, common: &Common, key: &Key, created: Revision) {
         if self.line.created(key) == Some(created) {
             let released = self.facts.released.max(created);
-            self.facts = Facts { released, new_receipt: Some(common.last_id), cause: Some("receipt"), ..self.facts };
+            self.facts =
+                Facts { released, new_receipt: Some(common.last_id), cause: Some(Cause::Receipt), ..self.facts };
         }
     }
 

@@ -9,7 +9,7 @@ use std::mem::take;
 
 use super::{Common, Place, Queue, Stage};
 use crate::engine::line::Absence;
-use crate::engine::messages::{Deletion, End, Failure, HandOver, News, Op, PlaceId, Reply, Request};
+use crate::engine::messages::{Cause, Deletion, End, Failure, HandOver, News, Op, PlaceId, Reply, Request};
 
 /// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
 const BATCHES: usize = 2;
@@ -19,7 +19,7 @@ impl Queue {
         let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { return };
         if place.stage == Stage::Holds && hand_over == HandOver::AtOnce && place.rule.hands_over() {
             self.line.give(&place.key);
-            self.facts.cause = Some("memory");
+            self.facts.cause = Some(Cause::Memory);
             if place.rule.gives_receipts() {
                 common.tell(id, News::Gave);
             }
@@ -30,14 +30,14 @@ impl Queue {
     pub(super) fn end(&mut self, common: &mut Common, id: PlaceId, end: End) {
         self.advance(id, Stage::Ended);
         common.tell(id, News::Ended(end));
-        if self.places[&id].request.is_none() {
+        if !self.places[&id].has_request {
             self.leave(common, id);
         }
     }
 
     pub(super) fn leave(&mut self, common: &mut Common, id: PlaceId) {
         self.place(id).failures = 0;
-        match &self.places[&id] {
+        match &*self.places[&id] {
             Place { may_reappear: true, key, .. } => self.exits.fenced.push_back(key.clone()),
             Place { may_exist: true, key, .. } => self.exits.plain.push_back(key.clone()),
             _ => self.forget(common, id),
@@ -81,7 +81,7 @@ impl Queue {
         }
         for (key, existed) in keys.iter().zip(existed) {
             let id = self.owners[key];
-            let Place { may_reappear, may_vanish, .. } = self.places[&id];
+            let Place { may_reappear, may_vanish, .. } = *self.places[&id];
             if existed {
                 self.facts.alive = self.facts.alive.max(at);
             }
@@ -97,7 +97,7 @@ impl Queue {
 
     /// The key of the place does not exist, and no request can create it.
     fn forget(&mut self, common: &mut Common, id: PlaceId) {
-        let Place { key, number, may_vanish, .. } = self.places.remove(&id).expect("a place is forgotten once");
+        let Place { key, number, may_vanish, .. } = *self.places.remove(&id).expect("a place is forgotten once");
         self.owners.remove(&key);
         if may_vanish {
             common.numbers.retire(number)

@@ -99,7 +99,7 @@ impl Queue {
     /// Returns whether the key of a place has outlived those before it: a reply has shown that, or a watch would have
     /// told otherwise. Watches have no order among each other, so no watch proves that the lease has not just ended.
     fn surely_exists(&self, id: PlaceId) -> bool {
-        let (Place { key, rule, .. }, facts) = (&self.places[&id], &self.facts);
+        let (Place { key, rule, .. }, facts) = (&*self.places[&id], &self.facts);
         let given = if rule.hands_over() { 0 } else { facts.given };
         let was_shown = self.line.seen(key) >= facts.as_of.max(given) && facts.new_receipt.is_none();
         facts.alive >= facts.alarm.max(given) && (was_shown || self.own_cover(id) == Cover::Whole)
@@ -112,7 +112,9 @@ impl Queue {
         for id in take(&mut self.waits.untold).into_iter().filter(|id| self.places.contains_key(id)) {
             common.tell(id, News::Behind);
         }
-        if let Some(stray) = by.iter().find(|listed| listed.lease == 0) {
+        if let Some(stray) = by.iter().find(|listed| listed.lease == 0)
+            && self.waits.stray.replace((id, stray.created)) != Some((id, stray.created))
+        {
             common.tell(id, News::Stray(stray.key.clone(), stray.created));
         }
         self.ask(common, by.first().filter(|newest| rule.hands_over() && newest.lease != common.terms.lease));
@@ -190,7 +192,9 @@ impl Queue {
     pub(super) fn age_places(&mut self) {
         self.waits.young.rotate_right(1);
         for id in take(&mut self.waits.young[0]) {
-            if let Some(Place { stage: Stage::Waits(_) | Stage::Holds, key, rule, .. }) = self.places.get(&id) {
+            if let Some(Place { stage: Stage::Waits(_) | Stage::Holds, key, rule, .. }) =
+                self.places.get(&id).map(Box::as_ref)
+            {
                 let since = self.waits.unwatched[rule.lane() as usize].get_or_insert(Revision::MAX);
                 *since = self.line.seen(key).min(*since);
             }
@@ -222,7 +226,7 @@ impl Queue {
     }
 
     fn own_cover(&self, id: PlaceId) -> Cover {
-        let Place { key, rule, .. } = &self.places[&id];
+        let Place { key, rule, .. } = &*self.places[&id];
         self.cover(&self.own[rule.lane() as usize], self.line.seen(key))
     }
 

@@ -224,10 +224,12 @@ impl World {
         self.sessions[s].idle_reads = 0;
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
         let session = &mut self.sessions[s];
-        let Some(fence) = session.engine.as_mut().map(|engine| engine.fence(0)) else { return };
+        let Some(engine) = &mut session.engine else { return };
+        let fence = engine.fence(0);
         let mut own = self.etcd.store.live.values().filter(|record| record.lease == session.lease);
         if own.any(|record| match record.key[0] {
             b'~' => record.modified < fence,
+            _ if engine.has_created(&record.key) => false,
             _ => session.numbers.strange_until(&record.key, session.lease) >= Some(record.created),
         }) {
             session.history.rewind();

@@ -3,7 +3,7 @@
 use super::etcd;
 use super::stream::StreamState;
 use super::world::{Heard, Task, World};
-use crate::engine::messages::{Deletion, End, News, Patience, PlaceId, Wish};
+use crate::engine::messages::{Cause, Deletion, End, News, Patience, PlaceId, Wish};
 use crate::engine::value::Value;
 use crate::kind::Kind;
 use crate::name::{Key, Revision};
@@ -87,11 +87,11 @@ impl World {
     }
 
     /// Promises 1 and 2.
-    fn check_grant(&mut self, s: usize, place: &Heard, cause: Option<&str>) {
+    fn check_grant(&mut self, s: usize, place: &Heard, cause: Option<Cause>) {
         let (t, created) = (place.task, place.created.expect("it was told its token"));
         assert!(place.ended.is_none(), "task {t} holds after its end");
         self.ledger.tally.grants += 1;
-        self.ledger.tally.by_receipt += u64::from(cause == Some("receipt"));
+        self.ledger.tally.by_receipt += u64::from(cause == Some(Cause::Receipt));
         let counts = |record: &Record| record.created < created && !self.is_given(place, record);
         assert!(self.has_room(place, &self.etcd.store.live, counts), "task {t} holds without room");
         if self.stands(place) {
@@ -109,7 +109,7 @@ impl World {
         let mut untold = session.stream.watches.iter().flat_map(|watch| &watch.untold);
         let will_hear = session.stream.state == StreamState::Dead
             || untold.any(|(at, keys)| *at == died && keys.contains(&place.key));
-        let was_true = self.has_room(place, &before, counts) && cause != Some("receipt");
+        let was_true = self.has_room(place, &before, counts) && cause != Some(Cause::Receipt);
         assert!(was_true || will_hear, "task {t} holds by a grant that was never true");
         // The end of its own lease lets nobody in. A reader's list does not show its own key, nor does a receipt.
         let went_with_it = |record: &Record| counts(record) && record.lease == session.lease;
