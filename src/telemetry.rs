@@ -59,9 +59,9 @@ impl Waiting {
     }
 
     /// Records how many keys were ahead when the place entered the queue.
-    pub(crate) fn behind(&self, ahead: usize) {
+    pub(crate) fn behind(&self, ahead: u32) {
         #[cfg(feature = "metrics")]
-        metrics::histogram!("tenure_queue_length", "kind" => self.kind.label()).record(ahead as f64);
+        metrics::histogram!("tenure_queue_length", "kind" => self.kind.label()).record(ahead);
     }
 
     /// Records what ended a wait: `memory`, `receipt`, `event` or `list`.

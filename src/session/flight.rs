@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::core::Core;
 use super::places::Places;
@@ -71,7 +71,7 @@ impl Core {
             // A key that etcd refuses to delete would block its queue for ever.
             let stays =
                 matches!((&request.op, failure), (Op::Leave { fence: false, .. }, Failure::Never | Failure::Full));
-            if stays && status.since_end() > place.lease.ttl {
+            if stays && status.refused.get_or_insert_with(|| Instant::now().into()).elapsed() > place.lease.ttl {
                 drop(status);
                 tracing::error!(name, lease = place.lease.id, "etcd refuses to release a key: giving the lease up");
                 place.lease.end(Loss::Expired);

@@ -51,7 +51,9 @@ pub(crate) struct Status {
     pub(super) is_forgotten: bool,
     /// Why its last request has failed, or why it is refused.
     pub(super) error: Option<Box<Error>>,
-    pub(super) ahead: Option<usize>,
+    /// Since when etcd refuses to delete its key.
+    pub(super) refused: Option<Box<Instant>>,
+    pub(super) ahead: Option<u32>,
     pub(super) stray: Option<Box<(Key, Revision)>>,
     pub(super) cause: Option<Cause>,
     /// For direct hand-over: the secret of its key, and whether it has told it.
@@ -73,7 +75,10 @@ pub(crate) enum Resignation {
 impl Status {
     pub(super) fn hear(&mut self, news: News) {
         match news {
-            News::Entered { created, ahead } => (self.created, self.ahead, self.error) = (Some(created), ahead, None),
+            News::Entered { created, ahead } => {
+                (self.created, self.error) = (Some(created), None);
+                self.ahead = ahead.and_then(|ahead| ahead.try_into().ok());
+            }
             News::Queued => self.progress = self.progress.max(Progress::Queued),
             News::Behind => self.progress = self.progress.max(Progress::Behind),
             News::Stray(key, created) => self.stray = Some(Box::new((key, created))),
@@ -90,16 +95,12 @@ impl Status {
             }
             News::Ended(end) => (self.ended, self.sealed) = (self.ended.or(Some((end, Moment::now()))), None),
             // By then, whoever got the receipt may have deleted the key.
-            News::Left(_) if self.gave && self.since_end() >= OVERDUE => {
+            News::Left(_) if self.gave && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= OVERDUE) => {
                 self.deletion = Some(Deletion::Confirmed);
             }
-            News::Left(deletion) => self.deletion = self.deletion.or(Some(deletion)),
+            News::Left(deletion) => (self.deletion, self.refused) = (self.deletion.or(Some(deletion)), None),
             News::Forgotten => self.is_forgotten = true,
         }
-    }
-
-    pub(super) fn since_end(&self) -> Duration {
-        self.ended.map_or(Duration::ZERO, |(_, at)| Moment::now().since(at))
     }
 
     /// Returns whether the key is deleted, never existed, or is left to a lease that has ended.
