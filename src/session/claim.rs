@@ -3,7 +3,7 @@
 //! A claim has one place at a time. If that is lost, it takes a new one at the back. Its spans, warnings and metrics are
 //! recorded here, in the caller's future.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::owner::lease_beside_value;
 use crate::telemetry::{Holding, Waiting};
 use crate::token::FencingToken;
 
-/// The shortest time between two copies of a request.
+/// The least time that a copy of a request gets for its answer.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 /// Dropping it gives its place up.
@@ -75,14 +75,16 @@ impl Claim {
         }
     }
 
-    /// Does the same, and fails after `limit`. Each time after a quarter of the time that is left, it sends a copy of its
-    /// request, because a member may hang. A copy may go to that member again, so a few would not be enough.
+    /// Does the same, and fails after `limit`. In the second half of that time it sends copies of its request, because a
+    /// member may hang. A copy may go to that member again, so one follows whenever a quarter of the rest has passed.
     pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
         let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
+        let mut share = 2;
         loop {
             let now = Instant::now();
-            let pause = until.saturating_duration_since(now).min(self.session.core().call_limit) / 4;
-            let next = if pause < SHORTEST { until } else { now + pause };
+            let left = until.saturating_duration_since(now).min(self.session.core().call_limit);
+            let pause = SHORTEST.max(left / replace(&mut share, 4));
+            let next = if left < pause + SHORTEST { until } else { now + pause };
             match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
                 (Err(_), None) if next == until => {
