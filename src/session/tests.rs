@@ -1,4 +1,5 @@
-//! If a task of the session panics, the session ends, and nobody believes in its locks any more.
+//! What needs the inside of a session. If one of its tasks panics, the session ends, and nobody believes
+//! in its locks any more.
 
 use std::future::Future;
 use std::pin::pin;
@@ -6,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tracing::Level;
 use tracing_subscriber::filter::{Targets, filter_fn};
@@ -141,4 +143,25 @@ async fn a_panic_in_the_span_of_a_hold_leaves_no_key() {
     assert!(locked.is_err_and(|error| error.is_panic()));
     let got = timeout(LIMIT, other.mutex("name").lock()).await;
     assert!(got.expect("the key is deleted").is_ok());
+}
+
+/// etcd sends a watch that lags all that it has missed in one message. A break would interrupt every queue.
+#[tokio::test]
+async fn events_of_more_than_four_megabytes_do_not_break_the_watch_stream() {
+    struct Changes(Notify);
+    impl Watcher for Changes {
+        fn tell(self: Arc<Self>, notice: &Notice) {
+            if matches!(notice, Notice::Changed { .. }) {
+                self.0.notify_one();
+            }
+        }
+    }
+    let etcd = Etcd::start().await.expect("it starts");
+    let session = etcd.session(LONG).await.expect("it opens");
+    for _ in 0..5 {
+        session.client().put("large/key", vec![0; 1 << 20], None).await.expect("it fits");
+    }
+    let changes = Arc::new(Changes(Notify::new()));
+    session.core().watches.watch(&Key::from(*b"large/"), Scope::Prefix, Some(1), changes.clone());
+    timeout(LIMIT, changes.0.notified()).await.expect("the events arrive");
 }

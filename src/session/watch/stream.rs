@@ -123,7 +123,7 @@ async fn open(core: &Core, fresh_until: Instant, epoch: Epoch) -> Result<Stream,
         watch.sent = true;
         (watch.id, key.clone())
     };
-    let mut client = core.client.watch_client();
+    let mut client = core.watch_client();
     match core.call(client.watch(key.to_vec(), Some(options(id, Scope::Key, None)))).await {
         Ok(stream) => {
             let (sender, responses) = stream.split();
