@@ -2,6 +2,7 @@
 //!
 //! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
+//!    Only the end of a lease wakes its waiters at once, wherever it is noticed.
 //! 3. One task sweeps for all places, and sleeps while there is nothing to sweep.
 
 use std::mem::{replace, take};

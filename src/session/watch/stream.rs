@@ -275,6 +275,7 @@ impl Stream {
             // The session also notices the end of its lease by other signs, but later. The next stream requests this
             // watch again.
             watches.get_mut(&key).expect("it has an id").sent = false;
+            drop(state);
             tracing::warn!(reason = &*printable(reason), "the session's fence key cannot be watched");
             return Ok(());
         }
