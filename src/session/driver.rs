@@ -14,7 +14,6 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::core::Core;
-use super::direct::handover::Asked;
 use super::lease::Lease;
 use super::place_view::{PlaceView, Progress, Status};
 use super::places::{DriverState, Places};
@@ -166,8 +165,7 @@ impl Core {
             Output::Send(request) => later.requests.push(request),
             Output::Ask(key, created, seal) => {
                 let direct = self.direct.as_ref().expect("only a session with direct hand-over reads seals");
-                let asked = Asked { key: &key, created, address: seal.address, hash: seal.hash };
-                let question = direct.ask(self.kv.known().cluster(), &asked, Arc::downgrade(&watcher()));
+                let question = direct.ask(self.kv.known().cluster(), &key, created, *seal);
                 places.questions.insert(key, question);
             }
             Output::Unask(key) => drop(places.questions.remove(&key)),

@@ -1,22 +1,20 @@
 //! Who has asked about which of the session's keys, and which releases its places wait for.
 //!
 //! Datagrams may be lost, repeated, late, in any order or forged. What a stranger sends changes nothing but the
-//! questions about a key that the session has, and their number is limited. No place is called while the tables are
-//! locked.
+//! questions about a key that the session has, and their number is limited.
 
 use std::collections::{HashMap, VecDeque};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::datagram::{Datagram, KeyHash, Secret, Use};
 use crate::engine::messages::Notice;
+use crate::engine::value::Seal;
 use crate::name::{Key, Revision};
-use crate::session::watch::Watcher;
 use crate::telemetry;
 
 /// How many questions are kept for one key. Usually there is one, but many readers can wait for the same writer.
@@ -45,21 +43,14 @@ pub(crate) struct DirectHandover {
 
 #[derive(Default)]
 struct Tables {
-    last_id: u64,
-    /// The session's own keys.
-    own: HashMap<KeyHash, OwnKey>,
+    /// The session's own keys: who has asked, and about which use of the key.
+    own: HashMap<KeyHash, Vec<(Revision, SocketAddr)>>,
     /// The last releases, oldest first.
     released: VecDeque<Released>,
     /// The releases that places of this session wait for.
     awaited: HashMap<Use, Awaited>,
     /// Keys whose holders have released, each with the time since when.
     handed_over: VecDeque<(Instant, Key, Revision)>,
-}
-
-struct OwnKey {
-    id: u64,
-    /// Who has asked, and about which use of the key.
-    questions: Vec<(Revision, SocketAddr)>,
 }
 
 struct Released {
@@ -71,17 +62,15 @@ struct Released {
 
 struct Awaited {
     key: Key,
-    address: SocketAddr,
-    hash: [u8; 32],
+    seal: Seal,
     asked: Instant,
-    watcher: Weak<dyn Watcher>,
 }
 
-/// The secret of a key that the session has or will create. Dropping it forgets the questions about the key.
+/// The secret of a key that the session has or will create. Dropping it forgets the questions about the key. A
+/// place drops it when it ends, so before another place can have the key.
 pub(crate) struct SealedKey {
     exchange: Arc<DirectHandover>,
     key: KeyHash,
-    id: u64,
     secret: Secret,
 }
 
@@ -89,14 +78,6 @@ pub(crate) struct SealedKey {
 pub(crate) struct Question {
     exchange: Arc<DirectHandover>,
     of: Use,
-}
-
-/// What etcd says about the key that a place waits for.
-pub(crate) struct Asked<'a> {
-    pub(crate) key: &'a Key,
-    pub(crate) created: Revision,
-    pub(crate) address: SocketAddr,
-    pub(crate) hash: [u8; 32],
 }
 
 impl DirectHandover {
@@ -112,32 +93,26 @@ impl DirectHandover {
     /// Draws a secret for a key that will be created. Returns `None` if the system has no random numbers.
     pub(crate) fn seal(self: &Arc<Self>, cluster: u64, key: &Key) -> Option<SealedKey> {
         let (key, secret) = (KeyHash::new(cluster, key), Secret::new()?);
-        let mut tables = self.lock();
-        let id = tables.next_id();
-        tables.own.insert(key, OwnKey { id, questions: Vec::new() });
-        drop(tables);
-        Some(SealedKey { exchange: self.clone(), key, id, secret })
+        self.lock().own.insert(key, Vec::new());
+        Some(SealedKey { exchange: self.clone(), key, secret })
     }
 
-    /// Asks the owner of a key for its receipt. `watcher` hears [`Notice::Receipt`] when it has come.
-    pub(crate) fn ask(self: &Arc<Self>, cluster: u64, asked: &Asked<'_>, watcher: Weak<dyn Watcher>) -> Question {
-        let Asked { key, created, address, hash } = *asked;
+    /// Asks the owner of a key for its receipt.
+    pub(crate) fn ask(self: &Arc<Self>, cluster: u64, key: &Key, created: Revision, seal: Seal) -> Question {
         let of = Use { key: KeyHash::new(cluster, key), created };
-        self.lock().awaited.insert(of, Awaited { key: key.clone(), address, hash, asked: Instant::now(), watcher });
-        self.send(&Datagram::Question(of), address);
+        self.lock().awaited.insert(of, Awaited { key: key.clone(), seal, asked: Instant::now() });
+        self.send(&Datagram::Question(of), seal.address);
         Question { exchange: self.clone(), of }
     }
 
-    /// Processes a datagram from anybody.
-    pub(super) fn receive(&self, bytes: &[u8], from: SocketAddr) {
-        let refused = match Datagram::parse(bytes) {
-            None => Some("malformed"),
-            Some(Datagram::Question(of)) => self.answer(of, from),
+    /// Processes a datagram from anybody. Returns the news if it is a true receipt that was asked for.
+    pub(super) fn receive(&self, bytes: &[u8], from: SocketAddr) -> Option<Notice> {
+        let taken = match Datagram::parse(bytes) {
+            None => Err("malformed"),
+            Some(Datagram::Question(of)) => Err(self.answer(of, from)?),
             Some(Datagram::Receipt(of, secret)) => self.take(of, &secret),
         };
-        if let Some(reason) = refused {
-            telemetry::datagram_refused(reason);
-        }
+        taken.map_err(telemetry::datagram_refused).ok()
     }
 
     /// Answers if the holder has released, else keeps the question. Returns why not.
@@ -154,31 +129,26 @@ impl DirectHandover {
             self.send(&Datagram::Receipt(of, secret), from);
             return None;
         }
-        let Some(own) = tables.own.get_mut(&of.key) else { return Some("unknown") };
-        if own.questions.contains(&(of.created, from)) {
+        let Some(questions) = tables.own.get_mut(&of.key) else { return Some("unknown") };
+        if questions.contains(&(of.created, from)) {
             return None;
         }
-        if own.questions.len() == QUESTIONS {
+        if questions.len() == QUESTIONS {
             return Some("limit");
         }
-        own.questions.push((of.created, from));
+        questions.push((of.created, from));
         None
     }
 
-    /// Tells the watcher of this release, if the secret matches what etcd says. Returns why not.
-    fn take(&self, of: Use, secret: &Secret) -> Option<&'static str> {
+    /// Accepts a receipt if its secret matches what etcd says.
+    fn take(&self, of: Use, secret: &Secret) -> Result<Notice, &'static str> {
         let mut tables = self.lock();
-        let Some(awaited) = tables.awaited.get(&of) else { return Some("unknown") };
-        if awaited.hash != secret.hash() {
-            return Some("forged");
+        if tables.awaited.get(&of).is_some_and(|awaited| awaited.seal.hash != secret.hash()) {
+            return Err("forged");
         }
-        let Awaited { key, watcher, .. } = tables.awaited.remove(&of)?;
+        let Awaited { key, .. } = tables.awaited.remove(&of).ok_or("unknown")?;
         tables.check_later(key.clone(), of.created);
-        drop(tables);
-        if let Some(watcher) = watcher.upgrade() {
-            watcher.tell(&Notice::Receipt { key, created: of.created });
-        }
-        None
+        Ok(Notice::Receipt { key, created: of.created })
     }
 
     /// Sends questions again that were not answered for a while. Returns the keys that their holders should have
@@ -190,7 +160,7 @@ impl DirectHandover {
         for (of, awaited) in &mut tables.awaited {
             if now - awaited.asked >= ASK_AGAIN {
                 awaited.asked = now;
-                again.push((*of, awaited.address));
+                again.push((*of, awaited.seal.address));
             }
         }
         let count = tables.handed_over.iter().take_while(|(since, ..)| now - *since >= OVERDUE).count();
@@ -237,11 +207,6 @@ pub(crate) fn can_reach(address: SocketAddr) -> bool {
 }
 
 impl Tables {
-    fn next_id(&mut self) -> u64 {
-        self.last_id += 1;
-        self.last_id
-    }
-
     /// The holder of this key has released, and should delete it soon.
     fn check_later(&mut self, key: Key, created: Revision) {
         if self.handed_over.len() == KEPT_OVERDUE {
@@ -262,8 +227,7 @@ impl SealedKey {
         let (of, secret, now) = (Use { key: self.key, created }, self.secret, Instant::now());
         let mut tables = self.exchange.lock();
         let Tables { own, released, .. } = &mut *tables;
-        let questions =
-            own.get_mut(&self.key).filter(|own| own.id == self.id).map(|own| std::mem::take(&mut own.questions));
+        let questions = own.remove(&self.key);
         let asked: Vec<SocketAddr> =
             questions.into_iter().flatten().filter(|(about, _)| *about == created).map(|(_, from)| from).collect();
         while released.len() == RELEASES || released.front().is_some_and(|oldest| now - oldest.at > REMEMBERED) {
@@ -277,23 +241,13 @@ impl SealedKey {
 
 impl Drop for SealedKey {
     fn drop(&mut self) {
-        let mut tables = self.exchange.lock();
-        // Another place of the session may have the same key by now.
-        if tables.own.get(&self.key).is_some_and(|own| own.id == self.id) {
-            tables.own.remove(&self.key);
-        }
+        self.exchange.lock().own.remove(&self.key);
     }
 }
 
 impl Drop for Question {
     fn drop(&mut self) {
         self.exchange.lock().awaited.remove(&self.of);
-    }
-}
-
-impl fmt::Debug for DirectHandover {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DirectHandover").field("address", &self.address).finish_non_exhaustive()
     }
 }
 

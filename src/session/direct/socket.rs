@@ -25,12 +25,12 @@ const BATCH: usize = 100;
 pub(crate) async fn run(core: Arc<Core>, exchange: Arc<DirectHandover>) {
     tokio::select! {
         () = core.closing() => {}
-        () = receive(&exchange) => {}
+        () = receive(&core, &exchange) => {}
         () = delete_overdue(&core, &exchange) => {}
     }
 }
 
-async fn receive(exchange: &DirectHandover) {
+async fn receive(core: &Arc<Core>, exchange: &DirectHandover) {
     let socket = match exchange.socket().and_then(UdpSocket::from_std) {
         Ok(socket) => socket,
         Err(error) => return failed(&error).await,
@@ -39,10 +39,11 @@ async fn receive(exchange: &DirectHandover) {
     // One byte more than a datagram may have, to see that it is too long.
     let mut bytes = [0; LENGTH + 1];
     loop {
-        match socket.recv_from(&mut bytes).await {
+        let receipt = match socket.recv_from(&mut bytes).await {
             Ok((length, from)) => exchange.receive(&bytes[..length], from),
             Err(error) => return failed(&error).await,
-        }
+        };
+        receipt.and_then(|receipt| core.report(|places| places.engine.hear(&receipt)));
         received += 1;
         if period.elapsed() >= PERIOD {
             (period, received) = (Instant::now(), 0);

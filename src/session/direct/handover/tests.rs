@@ -1,15 +1,4 @@
-use std::sync::mpsc;
-
 use super::*;
-
-/// Sends on what it hears.
-struct Place(mpsc::Sender<Notice>);
-
-impl Watcher for Place {
-    fn tell(self: Arc<Self>, notice: &Notice) {
-        let _ = self.0.send(notice.clone());
-    }
-}
 
 fn exchange() -> Arc<DirectHandover> {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -19,10 +8,10 @@ fn exchange() -> Arc<DirectHandover> {
 }
 
 /// Processes the next datagram.
-fn receive(exchange: &DirectHandover) {
+fn receive(exchange: &DirectHandover) -> Option<Notice> {
     let mut bytes = [0; 100];
     let (length, from) = exchange.socket.recv_from(&mut bytes).unwrap();
-    exchange.receive(&bytes[..length], from);
+    exchange.receive(&bytes[..length], from)
 }
 
 fn key() -> Key {
@@ -30,65 +19,49 @@ fn key() -> Key {
 }
 
 /// A place that waits for the key with create revision 5.
-fn ask(
-    exchange: &Arc<DirectHandover>,
-    holder: &DirectHandover,
-    sealed: &SealedKey,
-) -> (Question, Arc<Place>, mpsc::Receiver<Notice>) {
-    let (sender, notices) = mpsc::channel();
-    let place = Arc::new(Place(sender));
-    let me: Weak<Place> = Arc::downgrade(&place);
-    let asked = Asked { key: &key(), created: 5, address: holder.address(), hash: sealed.hash() };
-    (exchange.ask(7, &asked, me), place, notices)
+fn ask(exchange: &Arc<DirectHandover>, holder: &DirectHandover, hash: [u8; 32]) -> Question {
+    exchange.ask(7, &key(), 5, Seal { address: holder.address(), hash })
 }
 
-fn is_receipt(notice: &Notice) -> bool {
-    matches!(notice, Notice::Receipt { created: 5, .. })
+fn is_receipt(notice: Option<Notice>) -> bool {
+    matches!(notice, Some(Notice::Receipt { created: 5, .. }))
 }
 
 #[test]
 fn whoever_asks_before_the_release_or_shortly_after_gets_the_receipt() {
     let (holder, waiter) = (exchange(), exchange());
     let sealed = holder.seal(7, &key()).unwrap();
-    let (_question, _place, notices) = ask(&waiter, &holder, &sealed);
+    let _question = ask(&waiter, &holder, sealed.hash());
     receive(&holder);
     let hash = sealed.hash();
     sealed.release(5);
-    receive(&waiter);
-    assert!(is_receipt(&notices.try_recv().unwrap()));
+    assert!(is_receipt(receive(&waiter)));
 
     let late = exchange();
-    let (sender, notices) = mpsc::channel();
-    let place = Arc::new(Place(sender));
-    let me: Weak<Place> = Arc::downgrade(&place);
-    let asked = Asked { key: &key(), created: 5, address: holder.address(), hash };
-    let _question = late.ask(7, &asked, me);
+    let _question = ask(&late, &holder, hash);
     receive(&holder);
-    receive(&late);
-    assert!(is_receipt(&notices.try_recv().unwrap()));
+    assert!(is_receipt(receive(&late)));
 }
 
 #[test]
 fn a_receipt_with_another_secret_is_refused() {
     let (holder, waiter) = (exchange(), exchange());
     let sealed = holder.seal(7, &key()).unwrap();
-    let (_question, _place, notices) = ask(&waiter, &holder, &sealed);
+    let _question = ask(&waiter, &holder, sealed.hash());
     let of = Use { key: KeyHash::new(7, &key()), created: 5 };
     let forged = Datagram::Receipt(of, Secret::new().unwrap());
-    waiter.receive(&forged.to_bytes(), holder.address());
-    assert!(notices.try_recv().is_err());
+    assert!(waiter.receive(&forged.to_bytes(), holder.address()).is_none());
     // The true one still counts, from wherever it comes.
     receive(&holder);
     sealed.release(5);
-    receive(&waiter);
-    assert!(is_receipt(&notices.try_recv().unwrap()));
+    assert!(is_receipt(receive(&waiter)));
 }
 
 #[test]
 fn a_question_about_another_use_of_the_key_is_not_answered() {
     let (holder, waiter) = (exchange(), exchange());
     let sealed = holder.seal(7, &key()).unwrap();
-    let (question, _place, _notices) = ask(&waiter, &holder, &sealed);
+    let question = ask(&waiter, &holder, sealed.hash());
     receive(&holder);
     sealed.release(6);
     let released = holder.lock().released.back().map(|released| released.answers);
@@ -113,7 +86,7 @@ fn strangers_leave_nothing_behind() {
     for port in 1..1000 {
         holder.receive(&Datagram::Question(unknown).to_bytes(), SocketAddr::from(([192, 0, 2, 1], port)));
     }
-    assert_eq!(holder.lock().own[&unknown.key].questions.len(), QUESTIONS);
+    assert_eq!(holder.lock().own[&unknown.key].len(), QUESTIONS);
     drop(sealed);
     assert!(is_empty(&holder.lock()));
 }
@@ -122,7 +95,7 @@ fn strangers_leave_nothing_behind() {
 fn a_key_whose_holder_has_released_is_checked_later() {
     let (holder, waiter) = (exchange(), exchange());
     let sealed = holder.seal(7, &key()).unwrap();
-    let (_question, _place, _notices) = ask(&waiter, &holder, &sealed);
+    let _question = ask(&waiter, &holder, sealed.hash());
     receive(&holder);
     sealed.release(5);
     receive(&waiter);
