@@ -10,7 +10,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -30,18 +31,15 @@ const WATCH_AGE: Duration = Duration::from_millis(100);
 /// A key of the session. Dropping this deletes the key in the background.
 #[derive(Debug)]
 pub(crate) struct OwnKey {
-    orders: mpsc::UnboundedSender<Order>,
+    orders: UnboundedSender<Order>,
     limit: Duration,
     number: Option<u64>,
-    _given_up: DropGuard,
+    given_up: DropGuard,
+    deleted: oneshot::Receiver<Result<()>>,
 }
 
-/// What the owner wants of the task.
-#[derive(Debug)]
-enum Order {
-    Write { value: Vec<u8>, written: oneshot::Sender<Result<Revision>> },
-    Delete { deleted: oneshot::Sender<Result<()>> },
-}
+/// A value to write, and who waits for the create revision of the key.
+type Order = (Vec<u8>, oneshot::Sender<Result<Revision>>);
 
 /// For how long a key is kept.
 #[derive(Debug)]
@@ -103,13 +101,13 @@ impl OwnKey {
             watch: None,
             delays: retry::delays(),
         };
-        let given_up = CancellationToken::new();
+        let (given_up, (confirm, deleted)) = (CancellationToken::new(), oneshot::channel());
         let number = match keeper.place {
             Place::Named(_) => None,
             Place::Numbered { number, .. } => Some(number),
         };
-        core.spawn(keeper.run(todo, given_up.clone()));
-        Self { orders, limit: core.call_limit, number, _given_up: given_up.drop_guard() }
+        core.spawn(keeper.run(todo, given_up.clone(), confirm));
+        Self { orders, limit: core.call_limit, number, given_up: given_up.drop_guard(), deleted }
     }
 
     /// The number that distinguishes it from the session's other keys below the same prefix.
@@ -122,7 +120,7 @@ impl OwnKey {
     pub(crate) async fn write(&self, value: Vec<u8>) -> Result<Revision> {
         let (written, answer) = oneshot::channel();
         // If nobody receives the order, the session is closed.
-        let _ = self.orders.send(Order::Write { value, written });
+        let _ = self.orders.send((value, written));
         answer.await.unwrap_or(Err(Error::Closed))
     }
 
@@ -139,10 +137,8 @@ impl OwnKey {
 
     /// Deletes the key, and waits until etcd has confirmed, or the key's lease has ended.
     pub(crate) async fn delete(self) -> Result<()> {
-        let (deleted, answer) = oneshot::channel();
-        let _ = self.orders.send(Order::Delete { deleted });
-        drop(self);
-        answer.await.unwrap_or(Err(Error::Closed))
+        drop(self.given_up);
+        self.deleted.await.unwrap_or(Err(Error::Closed))
     }
 }
 
@@ -164,14 +160,19 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(mut self, mut orders: mpsc::UnboundedReceiver<Order>, given_up: CancellationToken) {
+    async fn run(
+        mut self,
+        mut orders: UnboundedReceiver<Order>,
+        given_up: CancellationToken,
+        confirm: oneshot::Sender<Result<()>>,
+    ) {
         let core = self.core.clone();
-        let mut deleted = tokio::select! {
+        tokio::select! {
             // The key is deleted with the lease.
             () = core.closing() => return,
-            () = given_up.cancelled() => None,
-            deleted = self.serve(&mut orders) => deleted,
-        };
+            () = given_up.cancelled() => {}
+            () = self.serve(&mut orders) => return,
+        }
         self.watch = None;
         let lease = self.lease.take();
         let mut gone = Ok(true);
@@ -192,14 +193,8 @@ impl Keeper {
         if let (Place::Numbered { number, .. }, false, Ok(_)) = (&self.place, self.writer.is_unsure(), &gone) {
             core.numbers.give_back(*number);
         }
-        // The order to delete may have arrived in the moment in which the owner was dropped.
-        while let (None, Ok(order)) = (&deleted, orders.try_recv()) {
-            deleted = if let Order::Delete { deleted } = order { Some(deleted) } else { None };
-        }
         let is_final = matches!(gone, Ok(true));
-        if let Some(deleted) = deleted {
-            let _ = deleted.send(gone.map(drop));
-        }
+        let _ = confirm.send(gone.map(drop));
         // Nobody has to wait for this.
         if let (Some(lease), false) = (lease, is_final) {
             let again = async {
@@ -215,25 +210,22 @@ impl Keeper {
         }
     }
 
-    /// Writes and keeps the key, until it is to be deleted or the session is closed.
-    async fn serve(&mut self, orders: &mut mpsc::UnboundedReceiver<Order>) -> Option<oneshot::Sender<Result<()>>> {
+    /// Writes and keeps the key, until the session is closed.
+    async fn serve(&mut self, orders: &mut UnboundedReceiver<Order>) {
         loop {
             tokio::select! {
-                Some(order) = orders.recv() => match order {
-                    Order::Write { value, written } => {
-                        let outcome = self.write(&value).await;
-                        if outcome.is_ok() {
-                            self.value = Some(value);
-                        }
-                        let _ = written.send(outcome);
+                Some((value, written)) = orders.recv() => {
+                    let outcome = self.write(&value).await;
+                    if outcome.is_ok() {
+                        self.value = Some(value);
                     }
-                    Order::Delete { deleted } => return Some(deleted),
-                },
+                    let _ = written.send(outcome);
+                }
                 value = self.disturbed() => {
                     let existed = self.seen.is_some();
                     match self.write(&value).await {
                         Ok(_) => {}
-                        Err(Error::Closed) => return None,
+                        Err(Error::Closed) => return,
                         Err(error) => {
                             // Once, however often it is tried.
                             if existed {
