@@ -25,10 +25,9 @@ use crate::engine::rule::Rule;
 use crate::error::Result;
 use crate::lock::Ticket;
 use crate::lock::queue_handle::QueueHandle;
-use crate::queue::queries;
+use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
 use crate::session::Session;
-use crate::session::paged_read::Read;
 use etcd_client::KeyValue;
 
 /// A fair leader election. One candidate leads at a time, in the order in which they joined.

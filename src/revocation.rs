@@ -19,11 +19,11 @@ use crate::lock::queue_handle::QueueHandle;
 use crate::lock::{Mutex, RwLock, Semaphore};
 use crate::name::Key;
 use crate::printable::printable;
+use crate::queue::queries::Read;
 use crate::queue::waiter::{Waiter, holding};
 use crate::session::lease::Lease;
 use crate::session::list_watch::wait_deleted;
 use crate::session::own_key::OwnKey;
-use crate::session::paged_read::Read;
 use crate::token::FencingToken;
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
 

@@ -24,7 +24,6 @@ pub(crate) mod lease;
 pub(crate) mod list_watch;
 mod opening;
 pub(crate) mod own_key;
-pub(crate) mod paged_read;
 mod per_name;
 pub(crate) mod place_view;
 mod places;

@@ -7,9 +7,8 @@ use crate::election::{Leader, Observations};
 use crate::error::{Error, Result, code};
 use crate::group::MemberInfo;
 use crate::name::{Name, check_namespace};
-use crate::queue::queries;
+use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
-use crate::session::paged_read::Read;
 use crate::session::requests::Requests;
 use etcd_client::Client;
 

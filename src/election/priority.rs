@@ -19,11 +19,10 @@ use crate::lock::queue_handle::QueueHandle;
 use crate::name::is_child;
 use crate::owner::lease_of;
 use crate::printable::printable;
-use crate::queue::queries;
+use crate::queue::queries::{self, Read};
 use crate::retry;
 use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;
-use crate::session::paged_read::Read;
 use etcd_client::KeyValue;
 
 /// Where the announcements lie, beside the queue.

@@ -18,13 +18,13 @@ use crate::guard::Ending;
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::{Key, Revision};
 use crate::printable::printable;
+use crate::queue::queries::Read;
 use crate::queue::queries::{self, Owner};
 use crate::queue::waiter::Waiter;
 use crate::retry;
 use crate::session::Core;
 use crate::session::list_watch::{ListWatch, wait_deleted};
 use crate::session::own_key::OwnKey;
-use crate::session::paged_read::Read;
 use crate::session::place_view::Resignation;
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
 

@@ -17,11 +17,10 @@ use crate::engine::value::Value;
 use crate::error::Result;
 use crate::guard::Guard;
 use crate::name::Name;
-use crate::queue::queries;
+use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
 use crate::session::Session;
 use crate::session::claim::Claim;
-use crate::session::paged_read::Read;
 use crate::session::place_view::Progress;
 
 /// A way to wait for a hold that does more than to wait: `None` for plain waiting.

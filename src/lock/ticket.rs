@@ -9,8 +9,8 @@ use crate::engine::messages::Patience;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::Guard;
+use crate::queue::queries::Read;
 use crate::session::claim::Claim;
-use crate::session::paged_read::Read;
 use crate::session::place_view::Progress;
 
 const SPENT: &str = "the ticket was granted before and is spent";

@@ -4,15 +4,62 @@ use crate::error::Result;
 use crate::name::{self, Name};
 use crate::owner::lease_of;
 use crate::queue::waiter::Waiter;
-use crate::session::paged_read::{self, Read};
+use crate::session::kv::Kv;
 use crate::session::requests::Requests;
-use etcd_client::{GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Error, GetOptions, KeyValue, ResponseHeader, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+
+/// What to read of each key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Read {
+    /// The values, too, if a key does not tell its lease without: see [`lease_of`].
+    Keys,
+    Values,
+}
+
+impl Read {
+    /// How many keys a request asks for.
+    fn page(self) -> i64 {
+        match self {
+            Self::Keys => 10_000,
+            Self::Values => 1_000,
+        }
+    }
+}
 
 /// The direct children of the queue, oldest first.
 pub(crate) async fn list(requests: &Requests, name: &Name, read: Read) -> Result<Vec<KeyValue>> {
-    let (_, mut kvs) = requests.read(|mut kv| async move { paged_read::children(&mut kv, name, read).await }).await?;
+    let mut kvs = requests.read(|mut kv| async move { children(&mut kv, name, read).await }).await?;
     kvs.sort_by_key(KeyValue::create_revision);
     Ok(kvs)
+}
+
+/// The direct children of a queue in key order, all as they were at one revision. Reads in pages, so that no request
+/// keeps etcd busy for long or fills a connection.
+async fn children(kv: &mut Kv, name: &Name, mut read: Read) -> Result<Vec<KeyValue>, Error> {
+    let (mut revision, mut found) = (0, Vec::new());
+    let mut from = name.prefix().as_bytes().to_vec();
+    loop {
+        let options = GetOptions::new().with_range(name.end()).with_limit(read.page()).with_revision(revision);
+        let options = if read == Read::Keys { options.with_keys_only() } else { options };
+        let mut reply = kv.get(from.as_slice(), Some(options)).await?;
+        if revision == 0 {
+            // The revision of the list. The replies for later pages have newer ones.
+            revision = reply.header().map_or(0, ResponseHeader::revision);
+        }
+        let tells_leases = reply.kvs().iter().all(|kv| !name.is_direct(kv.key()) || lease_of(kv) != 0);
+        if read == Read::Keys && !tells_leases {
+            read = Read::Values;
+            continue;
+        }
+        let more = reply.more();
+        let page = reply.take_kvs();
+        let next = page.last().filter(|_| more).map(|last| [last.key(), b"\0"].concat());
+        found.extend(page.into_iter().filter(|kv| name.is_direct(kv.key())));
+        match next {
+            Some(next) => from = next,
+            None => return Ok(found),
+        }
+    }
 }
 
 /// The oldest direct child of the queue.

@@ -11,11 +11,14 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::kv::Kv;
-use super::paged_read::MAX_REPLY;
 use crate::error::{Error, Result, Verdict, is_compacted, verdict};
 use crate::reach::Reach;
 use crate::retry;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
+
+/// The largest reply that is accepted: as large as etcd sends any. etcd-client's own limit of 4 MiB refuses three
+/// proposals of the largest size that etcd takes.
+pub(crate) const MAX_REPLY: usize = i32::MAX as usize;
 
 /// How long a new token is certainly valid.
 pub(crate) const FRESH: Duration = Duration::from_secs(1);
