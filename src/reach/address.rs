@@ -14,13 +14,22 @@ pub(crate) fn split(list: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// Names the first endpoint that cannot work, and says why.
+/// Names an endpoint that cannot work, and says why. Beside a good one, a wrong scheme or port is like a member that is
+/// down, and gets only a warning.
 pub(crate) fn check(endpoints: &[String]) -> Result<(), String> {
     if endpoints.is_empty() {
         return Err("the list is empty".to_owned());
     }
-    let flawed = endpoints.iter().find_map(|endpoint| Some(format!("{endpoint:?}: {}", flaw(endpoint)?)));
-    flawed.map_or(Ok(()), Err)
+    let has_good = endpoints.iter().any(|endpoint| flaw(endpoint).is_none());
+    for (endpoint, flaw) in endpoints.iter().filter_map(|endpoint| Some((endpoint, flaw(endpoint)?))) {
+        // As etcd-client reads it.
+        let scheme = if matches!(split_scheme(endpoint).0, "http://" | "https://") { "" } else { "http://" };
+        if !has_good || format!("{scheme}{endpoint}").parse::<Uri>().is_err() {
+            return Err(format!("{endpoint:?}: {flaw}"));
+        }
+        tracing::warn!(target: "tenure::reach::warnings", "the endpoint {endpoint:?} cannot work: {flaw}");
+    }
+    Ok(())
 }
 
 fn flaw(endpoint: &str) -> Option<&'static str> {
@@ -34,7 +43,7 @@ fn flaw(endpoint: &str) -> Option<&'static str> {
         "the scheme must be `http://` or `https://`"
     } else if format!("http://{rest}").parse::<Uri>().is_err() {
         "write HOST:PORT, or [ADDRESS]:PORT for IPv6"
-    } else if end.split_once(':').is_some_and(|(_, port)| !is_port(port)) {
+    } else if end.split_once(':').is_some_and(|(_, port)| !port.is_empty() && !is_port(port)) {
         "the port must be a number up to 65535, such as 2379"
     } else {
         return None;
@@ -70,11 +79,10 @@ mod tests {
             ("unix:///run/etcd", "scheme"),
             ("http://", "HOST:PORT"),
             ("::1:2379", "IPv6"),
-            ("a:", "port must"),
             ("a:237900", "port must"),
             ("[::1]:x", "port must"),
         ] {
-            let said = check(&["good:2379".to_owned(), endpoint.to_owned()]).unwrap_err();
+            let said = check(&[endpoint.to_owned()]).unwrap_err();
             assert!(said.starts_with(&format!("{endpoint:?}: ")) && said.contains(says), "{said}");
         }
     }

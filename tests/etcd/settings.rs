@@ -44,6 +44,21 @@ async fn endpoints_are_read_as_etcdctl_reads_them() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_wrong_scheme_or_port_beside_a_good_endpoint_is_only_named() -> TestResult {
+    on_etcd(async |world: &World| {
+        // None of them leads to an address.
+        for wrong in ["scheme.invalid:///run/etcd", "etcd.invalid:237900"] {
+            let typed = format!("{wrong},{}", world.etcd.endpoints()[0]);
+            let (code, said) =
+                outcome(&mut tenure(&typed, &["lock", "--dial-timeout=60s", "name", "--", "true"])).await?;
+            assert!(code == Some(0) && said.contains(&format!("{wrong:?} cannot work")), "{said}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
 async fn a_wrong_file_is_named_with_what_it_holds() -> TestResult {
     let etcd = Secure::start("127.0.0.1", &["--client-cert-auth", "--trusted-ca-file=ca.pem"], |_| ()).await?;
     let (endpoint, dir) = (format!("https://{}", etcd.address), etcd.dir.path());
