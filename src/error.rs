@@ -157,10 +157,6 @@ pub enum Loss {
     /// The deadline passed without an acknowledged renewal.
     #[error("the lease was not renewed before its deadline")]
     Expired,
-    /// The deadline passed while etcd refused to renew the lease. Since 3.4.42, 3.5.28 and 3.6.9, etcd does so if the user
-    /// may not write one of the keys of the lease, which includes all locks of the session.
-    #[error("etcd refused to renew the lease: the user needs write permission for every lock of the session")]
-    Refused,
     /// etcd no longer knows the lease: an operator revoked it, or etcd expired it too early, for example after its
     /// leader was frozen.
     #[error("the lease was revoked")]
@@ -178,6 +174,10 @@ pub enum Loss {
     /// The owner released the hold.
     #[error("the hold was released")]
     Released,
+    /// The deadline passed while etcd refused to renew the lease. Since 3.4.42, 3.5.28 and 3.6.9, etcd does so if the user
+    /// may not write one of the keys of the lease, which includes all locks of the session.
+    #[error("etcd refused to renew the lease: the user needs write permission for every lock of the session")]
+    Refused,
 }
 
 /// A failure in etcd's, or the client's, own words.
