@@ -253,7 +253,9 @@ impl Summary {
     /// What an operator should know of a name.
     fn judge(&self, listed: &Listed<'_>, row: &Row, model: &Model, now: SystemTime, findings: &mut Vec<Finding>) {
         let mut find = |what: String| findings.push(Finding { name: row.name.clone(), what });
-        if let Some(warning) = listed.without_lease().find_map(Place::warning) {
+        // Keys that keep nobody waiting may be other data, and an alert for them would never end.
+        let is_in_use = listed.without_lease().count() < row.holding + row.waiting;
+        if let Some(warning) = listed.without_lease().find_map(Place::warning).filter(|_| is_in_use) {
             find(warning);
         }
         // Leaders and members stay for as long as they run, and partitions move many at once.

@@ -52,6 +52,13 @@ impl Page {
 }
 
 #[test]
+fn numbered_keys_that_keep_nobody_waiting_raise_no_alert() {
+    let mut page = Page::new();
+    page.model.apply(&[put("users/1", "", 5), put("users/2", "", 6)]);
+    assert_eq!(page.findings_after(0), [""; 0]);
+}
+
+#[test]
 fn a_key_without_a_lease_is_reported() {
     let mut page = Page::new();
     page.model.apply(&[put("a/by-hand", "", 5), put("a/1-0", &says("one", "mutex"), 6)]);
