@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Once;
@@ -15,7 +15,8 @@ use super::slot::{Counts, Slot, until_answered};
 use super::times::{Times, Window, between};
 use crate::clock::{nap, wall_time};
 use crate::error::{Error, Result};
-use etcd_client::GetOptions;
+use crate::lock::queue_handle::ANSWER;
+use etcd_client::{GetOptions, Txn, TxnOp};
 
 /// Where the records of tries lie, beside the queue.
 const ROOM: &str = "try";
@@ -39,7 +40,8 @@ impl Once {
     ///   longer than a tenth of the period. With [`at_most_once`](Self::at_most_once), there is one try.
     /// - **Clocks** may differ or be set back by up to an hour, and no slot runs twice: see [`keep`](Self::keep). The
     ///   replica whose clock is ahead runs the work, by that much too early.
-    /// - **At shutdown**, the work is dropped after the [`grace`](Self::grace) period. Another replica tries again.
+    /// - **At shutdown**, the work is dropped after the [`grace`](Self::grace) period. Another replica tries again,
+    ///   and the interrupted try does not count.
     ///
     /// # Examples
     ///
@@ -245,9 +247,10 @@ impl<'a> Schedule<'a> {
             let working = async { work(due).await.map_err(|error| format!("{error:#}")) };
             let worked = tokio::select! {
                 biased;
-                worked = slot.begin(|| working) => worked,
-                () = ending => return Ok(()),
+                worked = slot.begin(|| working) => Some(worked),
+                () = ending => None,
             };
+            let Some(worked) = worked else { return give_try_back(&self.job, &slot).await };
             let error = match worked {
                 Ok(Ok(())) => match slot.done().await {
                     Ok(()) => continue,
@@ -279,6 +282,13 @@ async fn claim_try(job: &Once, window: Window) -> Result<Option<Slot>> {
     slot.run(sleep(Duration::from_secs(pause).min(window.length() / 10))).await?;
     slot.write(&format!("{prefix}{}", slot.token())).await?;
     Ok(Some(slot))
+}
+
+/// Otherwise a rolling update would use up all tries of a long job. If etcd does not answer soon, the try counts.
+async fn give_try_back(job: &Once, slot: &Slot) -> Result<()> {
+    let record = format!("{}/{}", job.key(ROOM, slot.id())?, slot.token());
+    let _ = timeout(ANSWER, slot.txn(Txn::new().and_then([TxnOp::delete(record, None)]))).await;
+    Ok(())
 }
 
 impl fmt::Debug for Schedule<'_> {

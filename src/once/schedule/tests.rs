@@ -3,8 +3,6 @@
 use std::cell::Cell;
 use std::time::UNIX_EPOCH;
 
-use tokio::time::timeout;
-
 use super::*;
 use crate::testing::Etcd;
 
@@ -64,4 +62,17 @@ async fn each_slot_runs_once_with_clocks_that_differ_and_jump() {
     runs(&mut behind, "03:20:00").await;
     NOW.set(time("03:55:00"));
     skips(&mut behind, "03:50:00").await;
+}
+
+#[tokio::test]
+async fn a_rolling_update_does_not_use_up_the_tries_of_a_slot() {
+    let etcd = Etcd::start().await.unwrap();
+    for _ in 0..=PAUSES.len() {
+        let shutdown = CancellationToken::new();
+        let interrupted = replica(&etcd, || time("03:00:00")).await.run(shutdown.clone(), async |_| {
+            shutdown.cancel();
+            std::future::pending::<Result<()>>().await
+        });
+        timeout(MINUTE, interrupted).await.expect("it gets a try").unwrap();
+    }
 }
