@@ -215,7 +215,10 @@ impl<'a> Schedule<'a> {
             };
             tokio::select! {
                 biased;
-                () = over => {}
+                () = over => {
+                    let (name, slot) = (job.mutex.name(), window.slot());
+                    tracing::warn!(name, slot, "a slot has passed while this replica waited for the job");
+                }
                 claimed = claim_try(job, window) => match claimed {
                     Ok(Some(slot)) => return Ok(Some((due, slot))),
                     Ok(None) => self.settled = Some(window),
