@@ -60,7 +60,7 @@ async fn each_command_has_a_number_of_its_own() -> TestResult {
         let (mut one, mut two) = (service()?, service()?);
         let numbers = [one.line().await?, two.line().await?];
         assert!(numbers == ["0", "1"] || numbers == ["1", "0"], "{numbers:?}");
-        for patience in ["--try", "--timeout=100ms"] {
+        for patience in ["--try", "--timeout=3s"] {
             let (full, said) = code(world, &["lock", "--number=2", patience, "id"]).await?;
             assert!(full == Some(124) && said.contains("all 2 numbers are taken"), "{said}");
         }

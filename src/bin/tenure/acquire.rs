@@ -132,7 +132,7 @@ impl<'a> Wish<'a> {
     /// Says what is in the way, after a colon.
     async fn obstacle(&self, session: &Session) -> String {
         match self.numbers {
-            Some(count) => format!(": all {count} numbers are taken"),
+            Some(count) => format!(": all {count} numbers are taken, or others wait for one"),
             None => ahead(session, self.name).await,
         }
     }
@@ -256,7 +256,8 @@ async fn wait(
         }
         Waited::NotFree => {
             let limit = wish.limit.map(|limit| format!(" within {}", humantime::format_duration(limit)));
-            let ahead = timeout(LATER, wish.obstacle(session)).await.unwrap_or_default();
+            let ahead =
+                timeout(if limit.is_some() { LATER } else { ANSWER }, wish.obstacle(session)).await.unwrap_or_default();
             Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))
         }
     }
