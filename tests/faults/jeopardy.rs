@@ -102,7 +102,7 @@ async fn the_warning_names_the_endpoint_the_cause_and_what_follows() -> TestResu
     let log = Log::default();
     let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
     let session = SessionBuilder::connect(etcd.endpoints()).ttl(Duration::from_secs(6)).open().await?;
-    etcd.stop(0).await?;
+    etcd.kill(0)?;
     soon("renewals fail", session.health().wait_for(|health| !health.is_safe())).await?;
     let logged = String::from_utf8(log.0.lock().unwrap().clone())?;
     let cause = format!("renewals are failing: etcd at {}: connection refused; ", etcd.endpoints()[0]);
