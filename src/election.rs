@@ -126,7 +126,8 @@ impl Election {
     ///
     /// The default is three TTLs, so that a lease has to prove itself. After each term that was shorter than ten times
     /// `min_term`, the replica has to be a candidate twice as long, up to 64 times `min_term`. So a preferred replica that
-    /// fails again and again interrupts the others less and less often.
+    /// fails again and again interrupts the others less and less often. This count begins anew with each call of `run`,
+    /// so a process that crashes whenever it leads needs a growing delay before its restart.
     pub fn min_term(mut self, min_term: Duration) -> Self {
         self.preference.min_term = min_term;
         self

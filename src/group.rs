@@ -115,7 +115,8 @@ impl Group {
     /// Waits until the group has at least `count` members, and returns them in the order in which they joined.
     ///
     /// Use it for replicas that start their work together. Each of them has to stay a member until all have seen the
-    /// full group: this call may miss a member that leaves at once.
+    /// full group: this call may miss a member that leaves at once. A replica that has crashed counts until its lease
+    /// expires, also if it has joined again.
     ///
     /// # Examples
     ///

@@ -25,7 +25,8 @@ use etcd_client::{GetOptions, KeyValue};
 /// The numbers from 0 to `count - 1`, each for one holder at a time: node ids, GPUs, ports, licences.
 ///
 /// A replica that comes back with the same [identity](crate::SessionBuilder::identity), or by default on the same host,
-/// usually gets its old number if that is still free, but this is no promise.
+/// usually gets its old number if that is still free, but this is no promise. Give replicas on one host identities of
+/// their own, or they all try the same number first.
 ///
 /// **A process that was paused can use its number after its lease has ended**, when another replica has it. No lock can
 /// prevent that. Ask [`is_valid`](Guard::is_valid) before each batch of work. If your ids contain the time, also set a
