@@ -96,6 +96,7 @@ impl Guard {
     /// Returns the key in etcd that represents this hold. Its create revision is the [token](Self::token). After the
     /// hold has ended, the session may use the same key for another one.
     #[must_use]
+    #[expect(clippy::missing_panics_doc, reason = "the session has made the key")]
     pub fn key(&self) -> &str {
         str::from_utf8(&self.hold.place.key).expect("a key is a name and hexadecimal numbers")
     }
