@@ -205,3 +205,24 @@ fn a_list_from_before_a_receipt_does_not_prove_the_own_key() {
     play(&mut world, &[Acquire(3, Wait), Advance(0), DeleteKey(1), Release(0, AtOnce), Receipt(1), Advance(0)]);
     assert!(!world.holds(1));
 }
+
+/// Its token would be an old one. The session has not noticed the rewind yet.
+#[test]
+fn a_key_that_a_rewind_brings_back_is_not_taken_for_a_new_one() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Save, Release(0, AtOnce)]);
+    world.calm_down();
+    play(&mut world, &[RestoreAhead, Acquire(0, Try), Advance(0), Advance(0)]);
+    assert!(!world.holds(0));
+}
+
+/// The place has created its key twice, and the rewind brings the first one back.
+#[test]
+fn a_hold_ends_if_its_key_has_become_older() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Acquire(0, Wait), Advance(0), Save, Delay(0), DeleteKey(0), Advance(0), Advance(0)]);
+    assert!(world.holds(0));
+    play(&mut world, &[RestoreAhead]);
+    world.calm_down();
+    assert!(!world.holds(0));
+}
