@@ -226,3 +226,15 @@ fn a_hold_ends_if_its_key_has_become_older() {
     world.calm_down();
     assert!(!world.holds(0));
 }
+
+/// A rewind has brought the key back. A list shows it, and arrives when a new place has taken its name.
+#[test]
+fn a_key_is_not_gone_just_because_its_name_is_used_again() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 1));
+    play(&mut world, &[Save, Release(1, AtOnce)]);
+    world.calm_down();
+    play(&mut world, &[RestoreAhead, Mend(0), Mend(0), Advance(0), Advance(0)]);
+    play(&mut world, &[Watch(0, 0, 0), Watch(0, 0, 0), Advance(0)]);
+    play(&mut world, &[Release(3, AtOnce), Advance(1), Advance(1), Acquire(1, Wait), Advance(0), Release(0, AtOnce)]);
+    assert!(!world.holds(2));
+}

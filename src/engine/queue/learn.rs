@@ -75,12 +75,9 @@ impl Queue {
         if let Some(&id) = self.owners.get(key) {
             let Place { taken_at, stage, .. } = *self.places[&id];
             let doubted = self.line.created(key).filter(|_| self.line.seen(key) == 0);
-            if listed.created <= taken_at || Some(listed.created) < doubted {
-                // An earlier key of this name. Only an old reply can show it, or another history.
-                if at >= taken_at {
-                    common.outputs.push(Output::EndLease(Loss::Rewound));
-                }
-                self.made_room(common, listed.lease, taken_at);
+            // An earlier key of this name has outlived its deletion. In an older reply, it is a key like any other.
+            if (listed.created..=at).contains(&taken_at) || Some(listed.created) < doubted {
+                common.outputs.push(Output::EndLease(Loss::Rewound));
                 return false;
             }
             self.facts.alive = self.facts.alive.max(at);
