@@ -257,6 +257,16 @@ async fn thousands_of_names_fit_any_terminal() -> TestResult {
         top.parser.screen_mut().set_size(size(5), size(80));
         resize(5, 80).await?;
         top.shows("less of them", last("many/2999")).await?;
+        // If a key and the signal of a resize arrive together, crossterm 0.29 reads the key only with the next one.
+        let reads_keys = async {
+            while top.row("many/0000").is_empty() {
+                top.types("\x1b[H").await?;
+                let home = top.shows("the beginning", |top| !top.row("many/0000").is_empty());
+                tokio::time::timeout(LIMIT / 60, home).await.unwrap_or(Ok(()))?;
+            }
+            TestResult::Ok(())
+        };
+        soon("it reads keys", reads_keys).await?;
         top.types("q").await?;
         top.ends_with(0).await?;
         world.client().lease_revoke(lease).await?;
