@@ -129,9 +129,14 @@ impl Engine {
         self.common.fence
     }
 
-    /// Returns whether a place is known to have created this key. The engine checks such keys itself after a break.
-    pub(crate) fn has_created(&self, key: &[u8]) -> bool {
-        self.queues.get(prefix_of(key)).is_some_and(|queue| queue.has_created(key))
+    /// Does what [`Numbers::strange_until`] does, and also knows which key a place has. The engine itself checks the
+    /// keys of places that wait or hold.
+    pub(crate) fn strange_until(&self, key: &[u8]) -> Option<Revision> {
+        let until = self.common.numbers.strange_until(key, self.common.terms.lease)?;
+        match self.queues.get(prefix_of(key)).and_then(|queue| queue.stands(key)) {
+            Some(stands) => (!stands).then_some(until),
+            None => Some(Revision::MAX),
+        }
     }
 
     pub(crate) fn needs_sweep(&self) -> bool {

@@ -238,3 +238,13 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
     play(&mut world, &[Release(3, AtOnce), Advance(1), Advance(1), Acquire(1, Wait), Advance(0), Release(0, AtOnce)]);
     assert!(!world.holds(2));
 }
+
+/// A rewind brings the old fence back, so a late request creates its key. A place of another name has its number.
+#[test]
+fn a_late_key_is_found_although_its_number_is_used_again() {
+    let mut world = World::new(Plan { nested: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
+    play(&mut world, &[Save, Acquire(0, Wait), Hurry(0), Advance(1), Advance(1), Release(0, AtOnce)]);
+    play(&mut world, &[Advance(1), Advance(1), Acquire(1, Wait), RestoreAhead, Advance(0), MoveFence(0)]);
+    play(&mut world, &[Mend(0); 3]);
+    assert!(world.tasks[1].place.is_none());
+}

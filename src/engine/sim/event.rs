@@ -229,8 +229,7 @@ impl World {
         let mut own = self.etcd.store.live.values().filter(|record| record.lease == session.lease);
         if own.any(|record| match record.key[0] {
             b'~' => record.modified < fence,
-            _ if engine.has_created(&record.key) => false,
-            _ => session.numbers.strange_until(&record.key, session.lease) >= Some(record.created),
+            _ => engine.strange_until(&record.key) >= Some(record.created),
         }) {
             session.history.rewind();
             self.leave_history(s);
