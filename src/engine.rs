@@ -129,8 +129,8 @@ impl Engine {
         self.common.fence
     }
 
-    /// Does what [`Numbers::strange_until`] does, and also knows which key a place has. The engine itself checks the
-    /// keys of places that wait or hold.
+    /// Returns the revision up to which the session cannot have created `key`. Such a key proves a rewind. Returns
+    /// `None` also for the key of a place that waits or holds: the engine checks those itself.
     pub(crate) fn strange_until(&self, key: &[u8]) -> Option<Revision> {
         let until = self.common.numbers.strange_until(key, self.common.terms.lease)?;
         match self.queues.get(prefix_of(key)).and_then(|queue| queue.stands(key)) {

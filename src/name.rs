@@ -130,7 +130,7 @@ impl Numbers {
     }
 
     /// Returns the revision up to which nobody here can have created `key`, which exists on `lease`. Returns `None` if
-    /// there is none.
+    /// the key has no number of this lease, or its number is in use without a [date](Self::date).
     pub(crate) fn strange_until(&self, key: &[u8], lease: i64) -> Option<Revision> {
         let tail = key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
         let number = number_of(std::str::from_utf8(tail).ok()?, lease)?;

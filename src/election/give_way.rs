@@ -129,7 +129,7 @@ impl Candidacy {
         loop {
             if let Some(next) = &mut self.next {
                 match next.reach(Progress::Queued).await {
-                    Ok(_) => return self.next.take().expect("looked at just now"),
+                    Ok(_) => return self.next.take().expect("the claim has just queued"),
                     Err(error) => tracing::warn!(name = queue.as_str(), %error, "a candidate cannot give way"),
                 }
                 (self.next, self.said) = (None, None);

@@ -75,8 +75,8 @@ impl Claim {
         }
     }
 
-    /// Does the same, and fails after `limit`. In the second half of that time it sends copies of its request, because a
-    /// member may hang. A copy may go to that member again, so one follows whenever a quarter of the rest has passed.
+    /// Does the same, and fails after `limit`. A member may hang, so it sends copies of its request. The first goes after
+    /// half of the time that is left, and each further one after a quarter. No pause exceeds that share of a call's limit.
     pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
         let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
         let mut share = 2;
