@@ -53,3 +53,5 @@ mod member;
 mod metrics;
 #[cfg(feature = "testing")]
 mod plan;
+#[cfg(feature = "testing")]
+mod port;

@@ -257,8 +257,8 @@ async fn bad_endpoints_are_an_error_when_the_session_is_opened() -> TestResult {
             let Error::InvalidOption { option: "isolated", reason } = &error else { panic!("{error:?}") };
             assert!(reason.contains(says), "{reason}");
         }
-        let closed = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let error = open(&[closed.to_string()]).await;
+        let closed = common::port::Port::reserve()?;
+        let error = open(&[closed.address.to_string()]).await;
         assert!(matches!(error, Error::Etcd { code: 14, .. }), "{error:?}");
 
         let error = soon("an answer", Session::builder(world.client()).isolated_thread().open()).await.unwrap_err();

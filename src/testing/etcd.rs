@@ -13,6 +13,7 @@ use super::error::{Error, Result, io_error};
 use super::member::{Member, Signal};
 use super::metrics;
 use super::plan::{LIMIT, POLL, directly};
+use super::port::Port;
 use crate::{Session, SessionBuilder};
 
 /// An etcd cluster for one test, in child processes that end when it is dropped.
@@ -25,6 +26,7 @@ pub struct Etcd {
     // Dropped in this order: first the processes, then the directory that they write to.
     pub(super) members: Vec<Member>,
     pub(super) dir: TempDir,
+    pub(super) _ports: Vec<Port>,
 }
 
 impl Etcd {

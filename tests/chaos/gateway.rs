@@ -9,25 +9,27 @@ use rustix::process::{Pid, Signal};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
+use crate::port::Port;
 use crate::tools;
 
 /// A gateway in front of an etcd. It ends when this is dropped.
 pub(crate) struct Gateway {
     pub(crate) endpoint: String,
     process: Child,
+    _port: Port,
 }
 
 impl Gateway {
     /// Starts a gateway, and returns when it listens.
     pub(crate) async fn start(members: &[String], dir: &Path) -> io::Result<Self> {
-        // Dropped at once, so that the gateway can take the port.
-        let endpoint = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let port = Port::reserve()?;
+        let endpoint = port.address.to_string();
         let mut command = Command::new(tools::etcd());
         command.args(["gateway", "start", "--endpoints", &members.join(","), "--listen-addr", &endpoint]);
         // By default it does not try a member again for a minute.
         command.args(["--retry-delay", "500ms"]);
         command.current_dir(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut gateway = Self { process: command.spawn()?, endpoint };
+        let mut gateway = Self { process: command.spawn()?, endpoint, _port: port };
         while TcpStream::connect(&gateway.endpoint).await.is_err() {
             if let Some(status) = gateway.process.try_wait()? {
                 return Err(io::Error::other(format!("the gateway has ended: {status}")));

@@ -33,6 +33,8 @@ mod history;
 mod leaders;
 mod locks;
 mod numbers;
+#[path = "../../src/testing/port.rs"]
+mod port;
 #[path = "../common/proxy.rs"]
 mod proxy;
 mod requests;

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::OnceLock;
 use std::{env, fs};
 
+use crate::common::port::Port;
 use crate::common::{LIMIT, TestResult, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -49,11 +50,12 @@ fn command(example: &str) -> Command {
 
 #[tokio::test]
 async fn every_example_that_ends_by_itself_succeeds() -> TestResult {
+    let port = Port::reserve()?;
     for example in all().iter().filter(|name| !APART.contains(&name.as_str())) {
         let mut command = command(example);
         if example == "metrics" {
             // Something else may use its own port.
-            command.arg(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string());
+            command.arg(port.address.to_string());
         }
         let output = timeout(LIMIT, command.output()).await??;
         assert!(output.status.success(), "{example}: {}", String::from_utf8_lossy(&output.stderr));

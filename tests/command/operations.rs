@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use crate::common::port::Port;
 use crate::common::{LONG, TestResult, disable_auth, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tenure::Session;
@@ -234,7 +235,8 @@ async fn what_the_manifests_run_works_with_the_roles_of_the_page() -> TestResult
         let programs = Path::new(TENURE).parent().ok_or("it is in a directory")?;
         let path = format!("{}:{}", programs.display(), std::env::var("PATH")?);
         for container in containers().into_iter().filter(|container| container.image.starts_with("tenure")) {
-            let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+            let reserved = Port::reserve()?;
+            let port = reserved.address.port();
             let local = |word: &String| match word.rsplit_once(':') {
                 Some((_, "4040" | "9460")) => format!("127.0.0.1:{port}"),
                 _ => word.replace("$(POD_IP)", "10.0.0.7"),

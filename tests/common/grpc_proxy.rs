@@ -10,21 +10,23 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
+use super::port::Port;
 use super::tools;
 
 /// A proxy in front of an etcd. It ends when this is dropped.
 pub(crate) struct GrpcProxy {
     pub(crate) endpoint: String,
     process: Child,
+    _port: Port,
 }
 
 impl GrpcProxy {
     /// Starts a proxy in `dir`, and returns when it listens.
     pub(crate) async fn start(members: &[String], dir: &Path) -> io::Result<Self> {
-        // Dropped at once, so that the proxy can take the port.
-        let endpoint = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let port = Port::reserve()?;
+        let endpoint = port.address.to_string();
         let process = Self::spawn(members, dir, &endpoint)?;
-        let mut proxy = Self { endpoint, process };
+        let mut proxy = Self { endpoint, process, _port: port };
         proxy.listens().await?;
         Ok(proxy)
     }

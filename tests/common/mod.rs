@@ -6,6 +6,8 @@ pub(crate) mod backend;
 pub(crate) mod etcdctl;
 pub(crate) mod grpc_proxy;
 pub(crate) mod log;
+#[path = "../../src/testing/port.rs"]
+pub(crate) mod port;
 pub(crate) mod proxy;
 pub(crate) mod rewind;
 pub(crate) mod tools;

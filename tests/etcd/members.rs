@@ -1,10 +1,9 @@
 //! Clusters whose members change: they move to new addresses one by one, and new ones begin as learners.
 
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
-use super::secure::free_port;
-use crate::common::{LIMIT, TestResult, get, soon, tools, until};
+use crate::common::port::Port;
+use crate::common::{TestResult, get, soon, tools, until};
 use tempfile::TempDir;
 use tenure::etcd_client::{Client, ConnectOptions, MemberAddOptions};
 use tenure::{Session, SessionBuilder};
@@ -15,6 +14,7 @@ struct Member {
     address: String,
     peer: String,
     _dir: TempDir,
+    _ports: [Port; 2],
 }
 
 /// The port.
@@ -36,31 +36,25 @@ impl Drop for Member {
 impl Member {
     /// The only member of a new cluster.
     async fn first() -> TestResult<Self> {
-        let begun = Instant::now();
-        while begun.elapsed() < LIMIT {
-            let peer = format!("http://127.0.0.1:{}", free_port()?);
-            let member = Self::spawn(&peer, &entry(&peer), "new")?;
-            if let Some(member) = member.listens().await? {
-                return Ok(member);
-            }
-        }
-        panic!("etcd does not start")
+        Self::spawn(Port::reserve()?, &[], "new")?.listens().await
     }
 
     /// Another member of the cluster to which `client` belongs.
     async fn join(client: &mut Client, others: &[&Self], options: MemberAddOptions) -> TestResult<Self> {
-        let peer = format!("http://127.0.0.1:{}", free_port()?);
+        let port = Port::reserve()?;
+        let peer = format!("http://{}", port.address);
         // Before it has two members that know each other, etcd may call the cluster unhealthy.
         until("the member is added", async || {
             client.clone().member_add([peer.as_str()], Some(options.clone())).await.is_ok()
         })
         .await;
-        let cluster: Vec<_> = others.iter().map(|other| &*other.peer).chain([&*peer]).map(entry).collect();
-        Self::spawn(&peer, &cluster.join(","), "existing")?.listens().await?.ok_or_else(|| "the port is taken".into())
+        Self::spawn(port, others, "existing")?.listens().await
     }
 
-    fn spawn(peer: &str, cluster: &str, state: &str) -> TestResult<Self> {
-        let (dir, address) = (tempfile::tempdir()?, format!("127.0.0.1:{}", free_port()?));
+    fn spawn(for_peers: Port, others: &[&Self], state: &str) -> TestResult<Self> {
+        let (dir, for_clients) = (tempfile::tempdir()?, Port::reserve()?);
+        let (address, peer) = (for_clients.address.to_string(), &*format!("http://{}", for_peers.address));
+        let cluster: Vec<_> = others.iter().map(|other| &*other.peer).chain([peer]).map(entry).collect();
         let url = format!("http://{address}");
         let mut command = Command::new(tools::etcd());
         command.current_dir(dir.path()).args([
@@ -68,23 +62,23 @@ impl Member {
             name_of(peer),
             "--data-dir=data",
             "--initial-cluster",
-            cluster,
+            &cluster.join(","),
         ]);
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer]);
         command.args(["--initial-advertise-peer-urls", peer, "--initial-cluster-state", state]);
         let etcd = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir })
+        Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir, _ports: [for_clients, for_peers] })
     }
 
-    /// Returns the member when it listens, or `None` if it has ended.
-    async fn listens(mut self) -> TestResult<Option<Self>> {
+    /// Returns the member when it listens.
+    async fn listens(mut self) -> TestResult<Self> {
         while self.etcd.try_wait()?.is_none() {
             if tokio::net::TcpStream::connect(&self.address).await.is_ok() {
-                return Ok(Some(self));
+                return Ok(self);
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
-        Ok(None)
+        Err("etcd does not start".into())
     }
 
     async fn client(&self, options: ConnectOptions) -> TestResult<Client> {

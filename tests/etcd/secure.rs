@@ -2,12 +2,11 @@
 #![cfg(feature = "cli")]
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
-use crate::common::{LIMIT, TestResult, soon, tools};
+use crate::common::port::Port;
+use crate::common::{TestResult, soon, tools};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 use tenure::etcd_client::{Certificate, Identity, TlsOptions};
@@ -48,6 +47,7 @@ pub(super) struct Secure {
     pub(super) address: String,
     peer: String,
     pub(super) dir: TempDir,
+    _ports: [Port; 2],
 }
 
 impl Drop for Secure {
@@ -57,12 +57,8 @@ impl Drop for Secure {
     }
 }
 
-pub(super) fn free_port() -> TestResult<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
-}
-
-/// Returns when the server listens, or `None` if it has ended, because somebody else has taken a port.
-async fn run(dir: &Path, address: &str, peer: &str, flags: &[&str]) -> TestResult<Option<Child>> {
+/// Returns when the server listens.
+async fn run(dir: &Path, address: &str, peer: &str, flags: &[&str]) -> TestResult<Child> {
     let url = format!("https://{address}");
     let mut command = Command::new(tools::etcd());
     command.current_dir(dir).args(["--data-dir=data", "--cert-file=server.pem", "--key-file=server.key"]);
@@ -71,11 +67,11 @@ async fn run(dir: &Path, address: &str, peer: &str, flags: &[&str]) -> TestResul
     let mut etcd = command.args(flags).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     while etcd.try_wait()?.is_none() {
         if tokio::net::TcpStream::connect(address).await.is_ok() {
-            return Ok(Some(etcd));
+            return Ok(etcd);
         }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    Ok(None)
+    Err("etcd does not start".into())
 }
 
 impl Secure {
@@ -90,14 +86,10 @@ impl Secure {
         authority.sign("server", subject, change)?;
         authority.sign("client", "client", |_| ())?;
         Authority::new(dir.path(), "other-ca")?.sign("stranger", "client", |_| ())?;
-        let begun = Instant::now();
-        while begun.elapsed() < LIMIT {
-            let (address, peer) = (format!("127.0.0.1:{}", free_port()?), format!("http://127.0.0.1:{}", free_port()?));
-            if let Some(etcd) = run(dir.path(), &address, &peer, flags).await? {
-                return Ok(Self { etcd, address, peer, dir });
-            }
-        }
-        panic!("etcd does not start")
+        let ports = [Port::reserve()?, Port::reserve()?];
+        let (address, peer) = (ports[0].address.to_string(), format!("http://{}", ports[1].address));
+        let etcd = run(dir.path(), &address, &peer, flags).await?;
+        Ok(Self { etcd, address, peer, dir, _ports: ports })
     }
 
     /// Ends the server, calls `meanwhile`, and starts it again in the same place.
@@ -105,7 +97,7 @@ impl Secure {
         self.etcd.kill()?;
         self.etcd.wait()?;
         meanwhile()?;
-        self.etcd = run(self.dir.path(), &self.address, &self.peer, flags).await?.ok_or("the port is taken")?;
+        self.etcd = run(self.dir.path(), &self.address, &self.peer, flags).await?;
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::common::port::Port;
 use tenure::testing::{Error, Etcd};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
@@ -197,7 +198,22 @@ async fn further_flags_reach_etcd() -> TestResult {
     Ok(())
 }
 
-/// Tests run in parallel, and each looks for ports. One that was taken in between is no reason to fail, ...
+/// Tests run in parallel, and each looks for ports. Nobody listens on those of a member that is about to restart.
+#[tokio::test]
+async fn the_ports_of_a_dead_member_go_to_nobody_else() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let list = etcd.client().await?.member_list().await?;
+    let urls = [list.members()[0].client_urls(), list.members()[0].peer_urls()].concat();
+    etcd.kill(0)?;
+    // Once through the whole range. This `Port` shares no memory with the crate's, like that of another process.
+    for _ in 0..20_000 {
+        let url = format!("http://{}", Port::reserve()?.address);
+        assert!(!urls.contains(&url), "{url} is given out again");
+    }
+    Ok(etcd.restart(0).await?)
+}
+
+/// A port that another program took in between is no reason to fail, ...
 #[tokio::test]
 async fn a_start_that_loses_its_ports_is_tried_again() -> TestResult {
     if let Some(base) = playing_a_part() {

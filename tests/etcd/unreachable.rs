@@ -1,24 +1,21 @@
 //! An etcd that is not there is an error, soon, which says where, what was expected there, and what to try.
 
 use std::error::Error as _;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use crate::common::port::Port;
 use crate::common::{TestResult, World, on_etcd, soon};
 use tenure::{Error, Session, SessionBuilder, etcd_client};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 
-/// A port that was free a moment ago.
-fn closed() -> TestResult<String> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.to_string())
-}
-
 /// The first thing that a mistyped endpoint meets. Waiting for longer than the documented 2 s looks like a hang.
 #[tokio::test]
 async fn nobody_there_is_an_error_within_two_seconds() -> TestResult {
-    let closed = closed()?;
+    let port = Port::reserve()?;
+    let closed = port.address.to_string();
     let begun = Instant::now();
     // Delays between the tries are random: the longest counts.
     let mut connecting: JoinSet<_> = (0..8).map(|_| Session::connect([closed.clone()])).collect();
@@ -62,7 +59,8 @@ async fn says(endpoints: &[String], what: &[&str]) -> TestResult {
 
 #[tokio::test]
 async fn all_endpoints_are_named() -> TestResult {
-    says(&[closed()?, closed()?], &["connection refused"]).await?;
+    let closed = [Port::reserve()?, Port::reserve()?];
+    says(&closed.each_ref().map(|port| port.address.to_string()), &["connection refused"]).await?;
     // Too long for a name server, so that none is asked, which may take long.
     says(&[format!("{}:2379", "a".repeat(64))], &["lookup"]).await
 }
@@ -108,7 +106,8 @@ async fn an_etcd_without_tls_is_told_from_one_with() -> TestResult {
 /// A user name makes the client log in when it connects, which is as patient as the rest.
 #[tokio::test]
 async fn a_login_waits_for_an_etcd_that_is_not_up_yet() -> TestResult {
-    let closed = closed()?;
+    let port = Port::reserve()?;
+    let closed = port.address.to_string();
     let options = tenure::connect_options().with_user("user", "password");
     let begun = Instant::now();
     let opening = SessionBuilder::connect_with(&closed, options).patience(Duration::from_secs(4)).open();
