@@ -126,6 +126,7 @@ impl Stage {
             process: newest + 1,
             seed: lock(&self.seeds).u64(..),
             endpoints: self.endpoints[slot].clone(),
+            is_proxied: slot == PROXIED,
             ttl: self.ttl,
             file: self.file(),
         };

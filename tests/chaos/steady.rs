@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::etcd_client::KvClient;
+use tenure::etcd_client::{Client, Error};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::check::steady::{INTERVAL, NAME, TTL};
@@ -35,23 +35,33 @@ pub(crate) async fn hold(worker: Arc<Worker>) {
     };
     tokio::select! {
         () = holding => {}
-        () = measure(&worker, client.kv_client()) => {}
+        () = measure(&worker, client) => {}
     }
     let _ = session.close().await;
 }
 
 /// Asks etcd again and again, and says when it answers. No question waits for another.
-async fn measure(worker: &Arc<Worker>, kv: KvClient) {
+async fn measure(worker: &Arc<Worker>, client: Client) {
     let mut ticks = interval(Duration::from_nanos(INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (worker, mut kv) = (worker.clone(), kv.clone());
+        let (worker, client) = (worker.clone(), client.clone());
         tokio::spawn(async move {
             let sent = now();
-            if let Ok(Ok(_)) = timeout(Duration::from_nanos(TTL), kv.get("nothing", None)).await {
+            if timeout(Duration::from_nanos(TTL), is_answered(&worker, client)).await == Ok(true) {
                 worker.log.say(What::Reached { sent });
             }
         });
     }
+}
+
+async fn is_answered(worker: &Worker, mut client: Client) -> bool {
+    let is_read = client.get("nothing", None).await.is_ok();
+    if !is_read || !worker.config.is_proxied {
+        return is_read;
+    }
+    // The proxy spreads reads over all members, but sends all renewals to one. So only a renewal shows whether that
+    // way is open. No lease has this id.
+    matches!(client.lease_keep_alive(fastrand::i64(1..)).await, Err(Error::LeaseKeepAliveError(_)))
 }

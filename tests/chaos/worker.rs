@@ -32,6 +32,8 @@ pub(crate) struct Config {
     pub(crate) process: Process,
     pub(crate) seed: u64,
     pub(crate) endpoints: Vec<String>,
+    /// They lead to etcd's `grpc-proxy`.
+    pub(crate) is_proxied: bool,
     pub(crate) ttl: Duration,
     /// The set in a file.
     pub(crate) file: PathBuf,
