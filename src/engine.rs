@@ -129,14 +129,9 @@ impl Engine {
         self.common.fence
     }
 
-    /// Returns the revision up to which the session cannot have created `key`. Such a key proves a rewind. Returns
-    /// `None` also for the key of a place that waits or holds: the engine checks those itself.
-    pub(crate) fn strange_until(&self, key: &[u8]) -> Option<Revision> {
-        let until = self.common.numbers.strange_until(key, self.common.terms.lease)?;
-        match self.queues.get(prefix_of(key)).and_then(|queue| queue.stands(key)) {
-            Some(stands) => (!stands).then_some(until),
-            None => Some(Revision::MAX),
-        }
+    /// Returns whether a place is known to have created this key. The engine checks such keys itself after a break.
+    pub(crate) fn has_created(&self, key: &[u8]) -> bool {
+        self.queues.get(prefix_of(key)).is_some_and(|queue| queue.has_created(key))
     }
 
     pub(crate) fn needs_sweep(&self) -> bool {

@@ -113,7 +113,8 @@ impl Numbers {
         number
     }
 
-    /// The key with this number does not exist yet, and the history has reached the revision `at`.
+    /// The key with this number does not exist yet, and the history has reached the revision `at`. So all earlier keys
+    /// with this number were created up to then.
     pub(crate) fn date(&self, number: u64, at: Revision) {
         self.lock().taken.insert(number, at);
     }

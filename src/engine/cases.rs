@@ -239,12 +239,22 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
     assert!(!world.holds(2));
 }
 
-/// A rewind brings the old fence back, so a late request creates its key. A place of another name has its number.
+/// A rewind brings the old fence back, so a late request creates its key. A new place must not hide that key.
 #[test]
-fn a_late_key_is_found_although_its_number_is_used_again() {
+fn a_late_key_proves_a_rewind() {
     let mut world = World::new(Plan { nested: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
     play(&mut world, &[Save, Acquire(0, Wait), Hurry(0), Advance(1), Advance(1), Release(0, AtOnce)]);
     play(&mut world, &[Advance(1), Advance(1), Acquire(1, Wait), RestoreAhead, Advance(0), MoveFence(0)]);
     play(&mut world, &[Mend(0); 3]);
     assert!(world.tasks[1].place.is_none());
+}
+
+/// The same late request, while another session holds. A try that finds its own key believes that there was room.
+#[test]
+fn a_try_does_not_hold_by_the_late_key_of_an_earlier_place() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX; 2], 2));
+    play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0), Save]);
+    play(&mut world, &[Acquire(0, Wait), Hurry(0), Advance(1), Advance(1), Release(0, AtOnce), Advance(1), Advance(1)]);
+    play(&mut world, &[RestoreAhead, Advance(0), Acquire(0, Try), Advance(1), Advance(1)]);
+    assert!(world.holds(1) && !world.holds(0));
 }

@@ -29,7 +29,7 @@ pub(super) struct Common {
     /// How many more requests may be sent.
     pub(super) turns: usize,
     pub(super) outputs: Vec<Output>,
-    pub(super) numbers: Arc<Numbers>,
+    numbers: Arc<Numbers>,
     last_id: u64,
 }
 
@@ -203,9 +203,8 @@ impl Queue {
         self.places.is_empty() && self.requests.is_empty() && self.waits.watches.is_empty()
     }
 
-    /// Returns whether the place with this key waits or holds, if there is one.
-    pub(super) fn stands(&self, key: &[u8]) -> Option<bool> {
-        self.owners.get(key).map(|id| matches!(self.places[id].stage, Stage::Waits(_) | Stage::Holds))
+    pub(super) fn has_created(&self, key: &[u8]) -> bool {
+        self.owners.get(key).is_some_and(|id| matches!(self.places[id].stage, Stage::Waits(_) | Stage::Holds))
     }
 
     pub(super) fn replied(&mut self, common: &mut Common, id: RequestId, reply: Reply) {

@@ -46,7 +46,9 @@ impl Core {
         let mut client = self.client.lease_client();
         let options = LeaseTimeToLiveOptions::new().with_keys();
         let found = self.call(client.time_to_live(lease.id, Some(options))).await?;
-        for key in found.keys() {
+        let mut keys: Vec<_> = found.keys().iter().collect();
+        self.report(|places| keys.retain(|key| !places.engine.has_created(key)));
+        for key in keys {
             if self.is_revived(key, lease.id).await? {
                 return Ok(false);
             }
@@ -56,10 +58,9 @@ impl Core {
 
     /// Returns whether a key exists although nobody in this session uses it. Somebody may use its number for a moment
     /// while the key is read. So two reads must find the same key.
-    async fn is_revived(self: &Arc<Self>, key: &[u8], lease: i64) -> Result<bool, Option<Error>> {
+    async fn is_revived(&self, key: &[u8], lease: i64) -> Result<bool, Option<Error>> {
         let mut seen = None;
-        let by_engine = || self.report(|places| places.engine.strange_until(key));
-        while let Some(until) = by_engine().unwrap_or_else(|| self.numbers.strange_until(key, lease)) {
+        while let Some(until) = self.numbers.strange_until(key, lease) {
             match self.modified(key.to_vec()).await? {
                 None => return Ok(false),
                 Some((created, _)) if created > until => return Ok(false),

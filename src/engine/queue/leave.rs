@@ -3,7 +3,8 @@
 //! 1. A place waits for the reply to its last request before it leaves. The reply tells whether there is a key.
 //! 2. If a request that creates the key may still be on its way, the deletion also rewrites the fence. If etcd refuses
 //!    that, the key is deleted at once, and again with the fence later.
-//! 3. A key is used again only if no request that deletes it can be on its way.
+//! 3. A key is used again only if no request for it can be on its way. The fence is not enough for that, because a
+//!    rewind can bring the old one back.
 
 use std::mem::take;
 
@@ -97,9 +98,10 @@ impl Queue {
 
     /// The key of the place does not exist, and no request can create it.
     fn forget(&mut self, common: &mut Common, id: PlaceId) {
-        let Place { key, number, may_vanish, .. } = *self.places.remove(&id).expect("a place is forgotten once");
+        let Place { key, number, may_vanish, may_reappear, .. } =
+            *self.places.remove(&id).expect("a place is forgotten once");
         self.owners.remove(&key);
-        if may_vanish {
+        if may_vanish || may_reappear {
             common.numbers.retire(number)
         } else {
             common.numbers.give_back(number)

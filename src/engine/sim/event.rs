@@ -229,7 +229,8 @@ impl World {
         let mut own = self.etcd.store.live.values().filter(|record| record.lease == session.lease);
         if own.any(|record| match record.key[0] {
             b'~' => record.modified < fence,
-            _ => engine.strange_until(&record.key) >= Some(record.created),
+            _ if engine.has_created(&record.key) => false,
+            _ => session.numbers.strange_until(&record.key, session.lease) >= Some(record.created),
         }) {
             session.history.rewind();
             self.leave_history(s);
