@@ -40,6 +40,21 @@ pub(crate) async fn code(world: &World, args: &[&str]) -> TestResult<(Option<i32
     Ok((output.status.code(), String::from_utf8(output.stderr)?))
 }
 
+/// Runs a command that does not get its lock, until it has had the time to learn why. It keeps its limit on a slow
+/// machine, too, and then gives no reason.
+pub(crate) async fn refusal(world: &World, args: &[&str]) -> TestResult<String> {
+    let explained = async {
+        loop {
+            match code(world, args).await? {
+                (Some(124), said) if said.rsplit(": ").next().is_some_and(|end| end.starts_with("not free")) => {}
+                (Some(124), said) => return Ok(said),
+                (code, said) => assert_eq!(code, Some(69), "{said}"),
+            }
+        }
+    };
+    soon("it says why the lock is not free", explained).await
+}
+
 pub(crate) async fn json_of(world: &World, args: &[&str]) -> TestResult<Value> {
     let output = output(tenure(world, args)).await?;
     assert!(output.status.success(), "{output:?}");
@@ -153,8 +168,7 @@ async fn what_it_cannot_do_it_says_with_a_code_of_its_own() -> TestResult {
             &["lock", "--timeout", "100ms", "name", "--", "true"],
             &["elect", "--try", "name", "x"],
         ] {
-            let (not_free, text) = code(world, args).await?;
-            assert_eq!(not_free, Some(124), "{text}");
+            let text = refusal(world, args).await?;
             assert!(text.contains("name: not free") && text.contains("held by"), "{text}");
         }
         guard.unlock().await?;

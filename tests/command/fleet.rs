@@ -3,8 +3,8 @@
 
 use std::process::Stdio;
 
-use super::cli::{Running, code, tenure};
-use crate::common::{TestResult, World, equals, get, on_etcd, soon};
+use super::cli::{Running, code, refusal, tenure};
+use crate::common::{TestResult, World, equals, get, on_etcd, soon, until};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 /// Starts `tenure` with `script` as its command.
@@ -61,8 +61,8 @@ async fn each_command_has_a_number_of_its_own() -> TestResult {
         let numbers = [one.line().await?, two.line().await?];
         assert!(numbers == ["0", "1"] || numbers == ["1", "0"], "{numbers:?}");
         for patience in ["--try", "--timeout=3s"] {
-            let (full, said) = code(world, &["lock", "--number=2", patience, "id"]).await?;
-            assert!(full == Some(124) && said.contains("all 2 numbers are taken"), "{said}");
+            let said = refusal(world, &["lock", "--number=2", patience, "id"]).await?;
+            assert!(said.contains("all 2 numbers are taken"), "{said}");
         }
         let mut third = service()?;
         stop(one).await?;
@@ -75,9 +75,14 @@ async fn each_command_has_a_number_of_its_own() -> TestResult {
 
 /// Removes the records of slots and tries, which outlive the commands.
 async fn forget_all(world: &World) -> TestResult {
-    for lease in world.leases().await {
-        world.client().lease_revoke(lease).await?;
-    }
+    until("no lease is left", async || {
+        for lease in world.leases().await {
+            // The last request of a command may revoke it first.
+            let _ = world.client().lease_revoke(lease).await;
+        }
+        world.leases().await.is_empty()
+    })
+    .await;
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 
 use std::process::Stdio;
 
-use super::cli::{Running, code, json_of, output, program, tenure};
+use super::cli::{Running, code, json_of, output, program, refusal, tenure};
 use crate::common::{LONG, TestResult, World, get, on_etcd, soon, tools, until};
 use serde_json::{Value, json};
 use tenure::Session;
@@ -57,8 +57,8 @@ async fn a_key_without_a_lease_is_shown_although_nobody_waits() -> TestResult {
     on_etcd(async |world: &World| {
         let (_server, address) = serve(world, &[]).await?;
         world.client().put("jobs/0", b"secret\xff".to_vec(), None).await?;
-        for args in [&["ls"][..], &["show", "jobs"], &["lock", "--try", "jobs"]] {
-            let (_, said) = code(world, args).await?;
+        let refused = refusal(world, &["lock", "--try", "jobs"]).await?;
+        for said in [code(world, &["ls"]).await?.1, code(world, &["show", "jobs"]).await?.1, refused] {
             assert!(said.contains("jobs/0 has no lease") && said.ends_with(": etcdctl del jobs/0\n"), "{said}");
         }
         let listed = String::from_utf8(output(tenure(world, &["ls"])).await?.stdout)?;

@@ -4,9 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Instant;
 
 use crate::common::port::Port;
-use crate::common::{TestResult, soon, tools};
+use crate::common::{LIMIT, TestResult, get, soon, tools};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 use tenure::etcd_client::{Certificate, Identity, TlsOptions};
@@ -57,20 +58,26 @@ impl Drop for Secure {
     }
 }
 
-/// Returns when the server listens.
+/// Returns when the server has a leader, and serves.
 async fn run(dir: &Path, address: &str, peer: &str, flags: &[&str]) -> TestResult<Child> {
     let url = format!("https://{address}");
     let mut command = Command::new(tools::etcd());
     command.current_dir(dir).args(["--data-dir=data", "--cert-file=server.pem", "--key-file=server.key"]);
     command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer]);
     command.args(["--initial-advertise-peer-urls", peer, "--initial-cluster", &format!("default={peer}")]);
+    // The port for clients is open much earlier, and may need a certificate.
+    let health = Port::reserve()?;
+    command.arg(format!("--listen-metrics-urls=http://{}", health.address));
     let mut etcd = command.args(flags).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-    while etcd.try_wait()?.is_none() {
-        if tokio::net::TcpStream::connect(address).await.is_ok() {
+    let begun = Instant::now();
+    while etcd.try_wait()?.is_none() && begun.elapsed() < LIMIT {
+        if get(&health.address.to_string(), "/health").await.is_ok_and(|page| page.contains("true")) {
             return Ok(etcd);
         }
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
+    etcd.kill()?;
+    etcd.wait()?;
     Err("etcd does not start".into())
 }
 

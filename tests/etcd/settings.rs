@@ -120,7 +120,16 @@ async fn a_wrong_scheme_is_named_after_the_first_try_and_at_the_end() -> TestRes
     let secure = Secure::start("127.0.0.1", &[], |_| ()).await?;
     let says_twice = async |endpoint: String, flag: &str, hint: &str| -> TestResult {
         let mut lock = tenure(&endpoint, &["lock", "--dial-timeout=3s", flag, "name"]);
-        let (code, said) = outcome(lock.current_dir(secure.dir.path())).await?;
+        // If etcd takes a second to turn the first try away, the warning comes before the reason.
+        let answered = async {
+            loop {
+                match outcome(lock.current_dir(secure.dir.path())).await {
+                    Ok((_, said)) if said.contains("no answer") => {}
+                    outcome => return outcome,
+                }
+            }
+        };
+        let (code, said) = soon("etcd answers at once", answered).await?;
         let hints = said.lines().filter(|line| line.contains(&endpoint) && line.contains(hint));
         assert_eq!((code, hints.count()), (Some(69), 2), "{said}");
         Ok(())

@@ -58,9 +58,18 @@ async fn a_free_number_costs_one_read_and_one_transaction_with_1000_of_1024_take
         for from in (0..1_000).step_by(100) {
             world.client().txn(Txn::new().and_then((from..from + 100).map(put).collect::<Vec<_>>())).await?;
         }
-        let before = world.quiet_requests().await;
-        let number = session.numbers("id", 1_024).take().await?;
-        let cost = world.quiet_requests().await.since(before);
+        let measured = async {
+            loop {
+                let (before, begun) = (world.quiet_requests().await, Instant::now());
+                let number = session.numbers("id", 1_024).take().await?;
+                // After this time, a session sends a copy of its read.
+                if begun.elapsed() < Duration::from_millis(500) {
+                    return TestResult::Ok((number, world.quiet_requests().await.since(before)));
+                }
+                number.unlock().await?;
+            }
+        };
+        let (number, cost) = soon("etcd answers at once", measured).await?;
         assert!((1_000..1_024).contains(&number.get()));
         assert_eq!((cost.reads, cost.txns, cost.writes), (1, 1, 0));
         Ok(())
