@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::proxy::Mode;
 use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
 use futures_util::future::join_all;
-use tenure::etcd_client::Client;
-use tenure::{Error, Guard, Loss, Session};
+use tenure::{Error, Guard, Loss};
 use tokio::time::{Instant, timeout};
 
 /// More than a call may be late on a loaded machine, and less than any limit of the crate's own.
@@ -143,32 +141,6 @@ async fn a_thousand_tries_of_a_frozen_etcd_send_little_and_leave_nothing() -> Te
         until("nothing is left", async || world.keys("name/").await.is_empty()).await;
         let written = world.revision().await - before;
         assert!(written < 500, "{written} writes for 1,000 tries");
-        Ok(())
-    })
-    .await
-}
-
-/// The same holds for a crowd that a session sends bit by bit, although no request over this connection ever ends.
-#[tokio::test]
-async fn a_crowd_of_tries_is_answered_where_one_of_two_connections_hangs() -> TestResult {
-    on_etcd(async |world: &World| {
-        let (hanging, working) = (world.detour()?, world.detour()?);
-        let client = Client::connect([&hanging.endpoint, &working.endpoint], None).await?;
-        let session = Session::builder(client.clone()).ttl(LONG).open().await?;
-        until("both are in use", async || {
-            let _ = client.kv_client().get("name", None).await;
-            hanging.connections() > 0 && working.connections() > 0
-        })
-        .await;
-        hanging.link.set(Mode::Freeze);
-        let tries = (0..120).map(|n| {
-            let mutex = session.mutex(format!("name/{n}"));
-            async move { mutex.try_lock().await.map(|guard| drop(guard.expect("it is free"))) }
-        });
-        let answers = soon("all are answered", join_all(tries)).await;
-        hanging.link.set(Mode::Pass);
-        let failed: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
-        assert!(failed.len() < 12, "{failed:?}");
         Ok(())
     })
     .await

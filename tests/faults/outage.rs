@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::common::proxy::{self, Mode};
-use crate::common::{LONG, TestResult, World, equals, on, on_both, on_etcd, sessions, soon, until};
+use crate::common::{LONG, TestResult, World, equals, on, on_both, on_etcd, soon, until};
 use tenure::etcd_client::{Client, CompactionOptions, Txn, TxnOp};
 use tenure::testing::Etcd;
 use tenure::{Error, Guard, Loss, Result, Session};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 
 /// One who holds, and one who waits for it.
 struct Queue {
@@ -302,53 +302,6 @@ async fn a_session_opens_with_a_lease_whose_grant_was_not_heard_of_at_first() ->
         assert_eq!(world.leases().await, [session.lease_id()]);
         assert_eq!(session.ttl(), LONG);
         session.mutex("name").lock().await?.unlock().await?;
-        Ok(())
-    })
-    .await
-}
-
-/// Services start beside a member that hangs, too.
-#[tokio::test]
-async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
-    on(Etcd::cluster(3), async |world: &World| {
-        let frozen = (world.etcd.leader().await? + 1) % 3;
-        world.etcd.pause(frozen)?;
-        let mut opening = JoinSet::new();
-        for _ in 0..30 {
-            // What the frozen member does of what it was asked expires.
-            opening.spawn(Session::builder(world.etcd.client().await?).ttl(Duration::from_secs(10)).open());
-        }
-        let opened = soon("all are answered", opening.join_all()).await;
-        world.etcd.resume(frozen)?;
-        let failed: Vec<_> = opened.iter().filter_map(|opened| opened.as_ref().err()).collect();
-        assert!(failed.is_empty(), "{failed:?}");
-        Ok(())
-    })
-    .await
-}
-
-/// A member that hangs does not use up the time of a call that has a limit: others are asked. Every third session has chosen
-/// this one. Each is asked more than it sends at once.
-#[tokio::test]
-async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> TestResult {
-    on(Etcd::cluster(3), async |world: &World| {
-        let sessions = [sessions(world).await?, sessions(world).await?].concat();
-        let frozen = (world.etcd.leader().await? + 1) % 3;
-        world.etcd.pause(frozen)?;
-        let mut asked = JoinSet::new();
-        for n in 0..360 {
-            let mutex = sessions[n % sessions.len()].mutex(format!("name/{n}"));
-            asked.spawn(async move {
-                let guard = mutex.try_lock().await?.expect("it is free");
-                assert_eq!(mutex.queue().await?.len(), 1);
-                drop(guard);
-                Ok::<_, Error>(())
-            });
-        }
-        let answers = soon("all are answered", asked.join_all()).await;
-        world.etcd.resume(frozen)?;
-        let failed: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
-        assert!(failed.len() < 36, "{failed:?}");
         Ok(())
     })
     .await

@@ -9,6 +9,7 @@ mod direct;
 mod etcdctl;
 mod exclusion;
 mod fencing;
+mod hanging;
 mod multi;
 mod named;
 mod names;

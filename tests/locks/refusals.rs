@@ -13,7 +13,7 @@ use tenure::etcd_client::{
     RoleRevokePermissionOptions, Txn, TxnOp,
 };
 use tenure::testing::Etcd;
-use tenure::{Error, Guard, Loss, Role, Session, SessionBuilder};
+use tenure::{Error, Guard, Loss, Role, Session};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -123,7 +123,7 @@ async fn the_longest_ttl_works() -> TestResult {
 }
 
 /// Enables authentication: `root` and `user` have their names as passwords, and `user` may write below `ours/`.
-async fn enable_auth(world: &World) -> TestResult {
+pub(super) async fn enable_auth(world: &World) -> TestResult {
     let mut client = world.client();
     client.user_add("root", "root", None).await?;
     client.role_add("root").await?;
@@ -198,30 +198,6 @@ async fn a_session_without_credentials_is_refused_where_they_are_needed() -> Tes
         let error = soon("an answer", Session::connect(world.etcd.endpoints())).await.unwrap_err();
         assert!(matches!(error, Error::Etcd { .. }), "{error:?}");
         assert!(error.to_string().contains("user name is empty"), "{error}");
-        disable_auth(world).await
-    })
-    .await
-}
-
-/// To log in is the first thing that a session asks of etcd. A third of them ask the frozen member first.
-#[tokio::test]
-async fn sessions_log_in_with_one_of_three_members_frozen() -> TestResult {
-    on(Etcd::cluster(3), async |world: &World| {
-        enable_auth(world).await?;
-        let frozen = (world.etcd.leader().await? + 1) % 3;
-        world.etcd.pause(frozen)?;
-        let mut opening = JoinSet::new();
-        for _ in 0..30 {
-            let options = tenure::connect_options().with_user("user", "user");
-            let session = SessionBuilder::connect_with(world.etcd.endpoints(), options);
-            // What the frozen member does of what it was asked expires.
-            opening.spawn(session.ttl(Duration::from_secs(5)).open());
-        }
-        let opened = soon("all are answered", opening.join_all()).await;
-        world.etcd.resume(frozen)?;
-        let failed: Vec<_> = opened.iter().filter_map(|opened| opened.as_ref().err()).collect();
-        assert!(failed.is_empty(), "{failed:?}");
-        drop(opened);
         disable_auth(world).await
     })
     .await

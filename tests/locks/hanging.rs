@@ -1,0 +1,111 @@
+//! Many calls at once are answered within their time limits although a member or a connection hangs.
+//!
+//! They need the processors for that, so `scripts/test` runs nothing beside this file.
+
+use std::time::Duration;
+
+use super::refusals::enable_auth;
+use crate::common::proxy::Mode;
+use crate::common::{LONG, TestResult, World, disable_auth, on, on_etcd, sessions, soon, until};
+use futures_util::future::join_all;
+use tenure::etcd_client::Client;
+use tenure::testing::Etcd;
+use tenure::{Error, Session, SessionBuilder};
+use tokio::task::JoinSet;
+
+/// Services start beside a member that hangs, too.
+#[tokio::test]
+async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
+    on(Etcd::cluster(3), async |world: &World| {
+        let frozen = (world.etcd.leader().await? + 1) % 3;
+        world.etcd.pause(frozen)?;
+        let mut opening = JoinSet::new();
+        for _ in 0..30 {
+            // What the frozen member does of what it was asked expires.
+            opening.spawn(Session::builder(world.etcd.client().await?).ttl(Duration::from_secs(10)).open());
+        }
+        let opened = soon("all are answered", opening.join_all()).await;
+        world.etcd.resume(frozen)?;
+        let failed: Vec<_> = opened.iter().filter_map(|opened| opened.as_ref().err()).collect();
+        assert!(failed.is_empty(), "{failed:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// A member that hangs does not use up the time of a call that has a limit: others are asked. Every third session has chosen
+/// this one. Each is asked more than it sends at once.
+#[tokio::test]
+async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> TestResult {
+    on(Etcd::cluster(3), async |world: &World| {
+        let sessions = [sessions(world).await?, sessions(world).await?].concat();
+        let frozen = (world.etcd.leader().await? + 1) % 3;
+        world.etcd.pause(frozen)?;
+        let mut asked = JoinSet::new();
+        for n in 0..360 {
+            let mutex = sessions[n % sessions.len()].mutex(format!("name/{n}"));
+            asked.spawn(async move {
+                let guard = mutex.try_lock().await?.expect("it is free");
+                assert_eq!(mutex.queue().await?.len(), 1);
+                drop(guard);
+                Ok::<_, Error>(())
+            });
+        }
+        let answers = soon("all are answered", asked.join_all()).await;
+        world.etcd.resume(frozen)?;
+        let failed: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
+        assert!(failed.len() < 36, "{failed:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// To log in is the first thing that a session asks of etcd. A third of them ask the frozen member first.
+#[tokio::test]
+async fn sessions_log_in_with_one_of_three_members_frozen() -> TestResult {
+    on(Etcd::cluster(3), async |world: &World| {
+        enable_auth(world).await?;
+        let frozen = (world.etcd.leader().await? + 1) % 3;
+        world.etcd.pause(frozen)?;
+        let mut opening = JoinSet::new();
+        for _ in 0..30 {
+            let options = tenure::connect_options().with_user("user", "user");
+            let session = SessionBuilder::connect_with(world.etcd.endpoints(), options);
+            // What the frozen member does of what it was asked expires.
+            opening.spawn(session.ttl(Duration::from_secs(5)).open());
+        }
+        let opened = soon("all are answered", opening.join_all()).await;
+        world.etcd.resume(frozen)?;
+        let failed: Vec<_> = opened.iter().filter_map(|opened| opened.as_ref().err()).collect();
+        assert!(failed.is_empty(), "{failed:?}");
+        drop(opened);
+        disable_auth(world).await
+    })
+    .await
+}
+
+/// A session sends many tries bit by bit. They are answered, although no request over one connection ever ends.
+#[tokio::test]
+async fn a_crowd_of_tries_is_answered_where_one_of_two_connections_hangs() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (hanging, working) = (world.detour()?, world.detour()?);
+        let client = Client::connect([&hanging.endpoint, &working.endpoint], None).await?;
+        let session = Session::builder(client.clone()).ttl(LONG).open().await?;
+        until("both are in use", async || {
+            let _ = client.kv_client().get("name", None).await;
+            hanging.connections() > 0 && working.connections() > 0
+        })
+        .await;
+        hanging.link.set(Mode::Freeze);
+        let tries = (0..120).map(|n| {
+            let mutex = session.mutex(format!("name/{n}"));
+            async move { mutex.try_lock().await.map(|guard| drop(guard.expect("it is free"))) }
+        });
+        let answers = soon("all are answered", join_all(tries)).await;
+        hanging.link.set(Mode::Pass);
+        let failed: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
+        assert!(failed.len() < 12, "{failed:?}");
+        Ok(())
+    })
+    .await
+}
