@@ -96,7 +96,7 @@ impl Queue {
         }
     }
 
-    /// The key of the place does not exist, and no request can create it.
+    /// The key of the place does not exist, and no request can create it in this history.
     fn forget(&mut self, common: &mut Common, id: PlaceId) {
         let Place { key, number, may_vanish, may_reappear, .. } =
             *self.places.remove(&id).expect("a place is forgotten once");
