@@ -57,9 +57,8 @@ async fn measure(worker: &Arc<Worker>, client: Client) {
 }
 
 async fn is_answered(worker: &Worker, mut client: Client) -> bool {
-    let is_read = client.get("nothing", None).await.is_ok();
-    if !is_read || !worker.config.is_proxied {
-        return is_read;
+    if !worker.config.is_proxied {
+        return client.get("nothing", None).await.is_ok();
     }
     // The proxy spreads reads over all members, but sends all renewals to one. So only a renewal shows whether that
     // way is open. No lease has this id.
