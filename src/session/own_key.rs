@@ -63,6 +63,13 @@ enum Place {
 }
 
 impl Place {
+    fn number(&self) -> Option<u64> {
+        match self {
+            Self::Named(_) => None,
+            Self::Numbered { number, .. } => Some(*number),
+        }
+    }
+
     fn key(&self, lease: i64) -> String {
         match self {
             Self::Named(key) => key.clone(),
@@ -102,10 +109,7 @@ impl OwnKey {
             delays: retry::delays(),
         };
         let (given_up, (confirm, deleted)) = (CancellationToken::new(), oneshot::channel());
-        let number = match keeper.place {
-            Place::Named(_) => None,
-            Place::Numbered { number, .. } => Some(number),
-        };
+        let number = keeper.place.number();
         core.spawn(keeper.run(todo, given_up.clone(), confirm));
         Self { orders, limit: core.call_limit, number, given_up: given_up.drop_guard(), deleted }
     }
@@ -190,8 +194,9 @@ impl Keeper {
             }
         }
         // Neither a key that stands nor a request that is still on its way must meet the next key with this number.
-        if let (Place::Numbered { number, .. }, false, Ok(_)) = (&self.place, self.writer.is_unsure(), &gone) {
-            core.numbers.give_back(*number);
+        let mut number = self.place.number();
+        if let Some(number) = number.take_if(|_| !self.writer.is_unsure() && gone.is_ok()) {
+            core.numbers.give_back(number);
         }
         let is_final = matches!(gone, Ok(true));
         let _ = confirm.send(gone.map(drop));
@@ -203,10 +208,13 @@ impl Keeper {
                 }
             };
             tokio::select! {
-                () = core.closing() => {}
-                () = lease.over() => {}
-                () = again => {}
+                            () = core.closing() => {}
+                            () = lease.over() => {}
+                            () = again => {}
             }
+        }
+        if let Some(number) = number {
+            core.numbers.retire(number);
         }
     }
 
@@ -290,6 +298,9 @@ impl Keeper {
             let key = self.place.key(lease.id);
             if self.writer.key() != key {
                 (self.writer, self.watch) = (KeyWriter::new(key), None);
+                if let Some(number) = self.place.number() {
+                    self.core.numbers.date(number, self.core.kv.known().revision());
+                }
             }
             let last = self.lease.replace(lease.clone());
             let written = self.writer.write(&self.core, &lease, value).await;

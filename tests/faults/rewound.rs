@@ -5,7 +5,7 @@ use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, wipe};
 use crate::common::{TestResult, World, on_etcd, soon};
 use tenure::etcd_client::Client;
-use tenure::{Guard, Loss, Observation, Observations};
+use tenure::{Guard, Loss, Observation, Observations, Session};
 use tokio_stream::StreamExt;
 
 /// Writes that have nothing to do with the crate.
@@ -113,8 +113,7 @@ async fn all_start_afresh_when_the_data_are_deleted() -> TestResult {
 
 /// Other sessions write so much before this one has reconnected that revisions are higher than it ever saw. Its own keys
 /// show the rewind: one that it has deleted stands again.
-#[tokio::test]
-async fn a_rewind_is_noticed_though_revisions_have_passed_the_old_ones() -> TestResult {
+async fn a_revived_key_shows_the_rewind<T>(meanwhile: impl AsyncFnOnce(&Session) -> TestResult<T>) -> TestResult {
     on_etcd(async |world: &World| {
         let (detour, other) = (world.detour()?, world.session().await?);
         let away = detour.session().await?;
@@ -122,6 +121,7 @@ async fn a_rewind_is_noticed_though_revisions_have_passed_the_old_ones() -> Test
         let held = away.mutex("held").lock().await?;
         let snapshot = Snapshot::save(&world.etcd).await?;
         released.unlock().await?;
+        let _kept = meanwhile(&away).await?;
         detour.link.set(Mode::Cut);
         snapshot.restore(&world.etcd, Cluster::Same).await?;
         put(&mut world.client(), 100).await?;
@@ -136,4 +136,15 @@ async fn a_rewind_is_noticed_though_revisions_have_passed_the_old_ones() -> Test
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn a_rewind_is_noticed_though_revisions_have_passed_the_old_ones() -> TestResult {
+    a_revived_key_shows_the_rewind(async |_| Ok(())).await
+}
+
+/// Otherwise the key would block its lock for as long as the session lives.
+#[tokio::test]
+async fn a_rewind_is_noticed_though_a_member_has_the_number_of_the_revived_key() -> TestResult {
+    a_revived_key_shows_the_rewind(async |session| Ok(session.group("fleet").join("here").await?)).await
 }
