@@ -208,9 +208,9 @@ impl Keeper {
                 }
             };
             tokio::select! {
-                            () = core.closing() => {}
-                            () = lease.over() => {}
-                            () = again => {}
+                () = core.closing() => {}
+                () = lease.over() => {}
+                () = again => {}
             }
         }
         if let Some(number) = number {
