@@ -15,7 +15,7 @@ use tokio::net::TcpSocket;
 const FIRST: u16 = 10_000;
 const COUNT: u16 = 20_000;
 
-/// A port that [`Port::reserve`] returns in no process until this value is dropped.
+/// A reserved port. No process can reserve it again until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Port {
     pub(crate) address: SocketAddr,

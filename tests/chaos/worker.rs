@@ -32,7 +32,7 @@ pub(crate) struct Config {
     pub(crate) process: Process,
     pub(crate) seed: u64,
     pub(crate) endpoints: Vec<String>,
-    /// They lead to etcd's `grpc-proxy`.
+    /// Whether the endpoints lead to etcd's `grpc-proxy`.
     pub(crate) is_proxied: bool,
     pub(crate) ttl: Duration,
     /// The set in a file.
