@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use crate::common::{self, LIMIT, LONG, TestResult, World, on_etcd, soon, until};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tenure::etcd_client::{Client, Permission, PermissionType, PutOptions, Txn, TxnOp};
 use tenure::{Guard, Session};
@@ -257,20 +258,39 @@ async fn thousands_of_names_fit_any_terminal() -> TestResult {
         top.parser.screen_mut().set_size(size(5), size(80));
         resize(5, 80).await?;
         top.shows("less of them", last("many/2999")).await?;
-        // If a key and the signal of a resize arrive together, crossterm 0.29 reads the key only with the next one.
-        let reads_keys = async {
-            while top.row("many/0000").is_empty() {
-                top.types("\x1b[H").await?;
-                let home = top.shows("the beginning", |top| !top.row("many/0000").is_empty());
-                tokio::time::timeout(LIMIT / 60, home).await.unwrap_or(Ok(()))?;
-            }
-            TestResult::Ok(())
-        };
-        soon("it reads keys", reads_keys).await?;
         top.types("q").await?;
         top.ends_with(0).await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_key_that_comes_with_a_resize_is_read() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut top = Terminal::start(world, "", &[])?;
+        let pid = Pid::from_raw(top.word_after("pid").await?.parse()?).expect("it is positive");
+        top.shows("it runs", |top| top.text().contains("sort: activity")).await?;
+        for order in ["sort: waiters", "sort: name", "sort: activity"].repeat(30) {
+            kill_process(pid, Signal::WINCH)?;
+            top.types("s").await?;
+            top.shows(order, |top| top.text().contains(order)).await?;
+        }
+        top.types("q").await?;
+        top.ends_with(0).await
+    })
+    .await
+}
+
+/// It is longer than the 1,024 bytes that crossterm reads at a time.
+#[tokio::test]
+async fn a_burst_of_keys_is_read_to_its_end() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut top = Terminal::start(world, "", &[])?;
+        top.shows("it runs", |top| top.text().contains("0 names")).await?;
+        top.types(&("\x1b[6~".repeat(300) + "q")).await?;
+        top.ends_with(0).await
     })
     .await
 }
