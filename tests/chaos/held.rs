@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tenure::{Guard, Leadership, Lost, MultiGuard, Number, Result};
+use tenure::{Guard, Leadership, Lost, MultiGuard, Result};
 use tokio::time::sleep;
 
 use crate::history::What;
@@ -42,20 +42,6 @@ impl Held for Leadership {
 
     fn release(self) -> impl Future<Output = Result<()>> + Send {
         self.resign()
-    }
-}
-
-impl Held for Number {
-    fn guards(&self) -> &[Guard] {
-        std::slice::from_ref(self)
-    }
-
-    fn lost(&self) -> Lost {
-        (**self).lost()
-    }
-
-    fn release(self) -> impl Future<Output = Result<()>> + Send {
-        self.unlock()
     }
 }
 

@@ -13,6 +13,7 @@
 //! | `TENURE_CHAOS_SECONDS` | the duration |
 //! | `TENURE_SEED` | the seed of the faults. Two runs with the same seed still differ, because the machine's timing does |
 //! | `TENURE_CHAOS_FAULTS` | the kinds of faults, such as `FullDatabase,RestartProxy`. All by default |
+//! | `TENURE_CHAOS_OLDER` | this program, built with an older version of the crate. Half of the workers run it. `scripts/soak --beside` sets it |
 //! | `TENURE_CHAOS_KEEP` | keeps the history and all logs. A run that fails always keeps them, and prints where they are |
 //!
 //! `cargo test --test chaos -- --check FILE` checks a history again.
@@ -32,6 +33,7 @@ mod held;
 mod history;
 mod leaders;
 mod locks;
+#[cfg(not(older))]
 mod numbers;
 #[path = "../../src/testing/port.rs"]
 mod port;

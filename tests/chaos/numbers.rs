@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
+use tenure::{Guard, Lost, Number, Result};
 use tokio::time::{sleep, timeout};
 
-use crate::held::{Way, end};
+use crate::held::{Held, Way, end};
 use crate::history::{How, Kind, Left, Share, What};
 use crate::work::{hold, millis};
 use crate::worker::Worker;
@@ -40,5 +41,19 @@ pub(crate) async fn numbers(worker: Arc<Worker>, mut rng: Rng) {
             Err(error) => worker.log.say(What::Left { ask, why: Left::Failed(format!("{error:?}")) }),
         }
         sleep(millis(rng.u64(..300))).await;
+    }
+}
+
+impl Held for Number {
+    fn guards(&self) -> &[Guard] {
+        std::slice::from_ref(self)
+    }
+
+    fn lost(&self) -> Lost {
+        (**self).lost()
+    }
+
+    fn release(self) -> impl Future<Output = Result<()>> + Send {
+        self.unlock()
     }
 }

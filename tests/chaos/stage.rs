@@ -223,7 +223,9 @@ impl Stage {
 impl Worker {
     fn spawn(config: &Config, history: Arc<Mutex<Vec<Event>>>) -> Result<(Self, JoinHandle<()>)> {
         let complaints = config.file.with_file_name(format!("worker-{}.log", config.process));
-        let mut command = Command::new(std::env::current_exe()?);
+        // In pairs, because even and odd workers have different settings.
+        let older = std::env::var_os("TENURE_CHAOS_OLDER").filter(|_| config.process % 4 >= 2);
+        let mut command = Command::new(older.unwrap_or(std::env::current_exe()?.into()));
         command.env(VARIABLE, serde_json::to_string(config)?);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(complaints)?);
         #[cfg(unix)]

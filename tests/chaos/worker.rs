@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check::NAMESPACE;
 use crate::history::{Event, Hold, Nanos, Process, What, now};
 use crate::together::SHELVES;
-use crate::{datagrams, leaders, numbers, requests, shares, steady, together, work};
+use crate::{datagrams, leaders, requests, shares, steady, together, work};
 
 /// The environment variable that makes a process a worker.
 pub(crate) const VARIABLE: &str = "TENURE_CHAOS_WORKER";
@@ -157,7 +157,8 @@ async fn run(config: Config, finish: CancellationToken) {
         tasks.spawn(leaders::deputy(worker.clone(), seeds.fork()));
     }
     tasks.spawn(leaders::preferred(worker.clone(), seeds.fork()));
-    tasks.spawn(numbers::numbers(worker.clone(), seeds.fork()));
+    #[cfg(not(older))]
+    tasks.spawn(crate::numbers::numbers(worker.clone(), seeds.fork()));
     tasks.spawn(shares::shares(worker.clone(), seeds.fork()));
     tasks.spawn(requests::desk(worker.clone(), seeds.fork()));
     tasks.spawn(requests::requests(worker.clone(), seeds.fork()));
