@@ -754,6 +754,14 @@ fn a_lease_that_is_lost_while_etcd_answers_is_found() {
 }
 
 #[test]
+fn a_rewind_that_never_was_is_found() {
+    let mut events = lost_after(&[]);
+    let What::Ended { why, .. } = &mut events[1].what else { unreachable!() };
+    *why = "Rewound".into();
+    assert_eq!(broken(&[events]), [Rule::Steady]);
+}
+
+#[test]
 fn a_steady_lease_that_an_operator_revokes_is_no_surprise() {
     let revoked = by_director(29 * SECOND, What::Revoking { lease: 1 });
     assert_eq!(broken(&[lost_after(&answers(MS, 0..0)), vec![revoked]]), NOTHING);

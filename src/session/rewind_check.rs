@@ -12,7 +12,7 @@ use crate::retry;
 use etcd_client::{Error, LeaseTimeToLiveOptions};
 
 impl Core {
-    /// Asks etcd until it has answered. Ends the lease if the history was rewound.
+    /// Asks etcd until it has answered, or the lease has ended. Ends the lease if the history was rewound.
     pub(super) async fn doubt_history(self: &Arc<Self>) {
         let mut delays = retry::delays();
         loop {
@@ -21,8 +21,15 @@ impl Core {
                 // The session has no lease. The present history will grant the next one.
                 _ => return,
             };
-            match self.is_as_it_was(&lease).await {
+            let found = tokio::select! {
+                found = self.is_as_it_was(&lease) => found,
+                // It is revoked only when nobody refers to it any more.
+                () = lease.over() => return,
+            };
+            match found {
                 Ok(true) => return,
+                // Nobody uses the keys of a lease that has ended, so they prove nothing.
+                Ok(false) if lease.loss().is_some() => return,
                 Ok(false) => return lease.disown(),
                 // The user may not read these keys.
                 Err(Some(error)) if verdict(&error) == Verdict::Never => return,

@@ -1,11 +1,14 @@
 //! etcd's history is rewound: an operator restores an older snapshot, or deletes the data. Nothing that was known
 //! before is true any more: holds are lost, whoever waits queues again, and observers say what is true now.
 
+use std::time::Duration;
+
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, wipe};
 use crate::common::{TestResult, World, on_etcd, soon};
 use tenure::etcd_client::Client;
-use tenure::{Guard, Loss, Observation, Observations, Session};
+use tenure::testing::FakeEtcd;
+use tenure::{Guard, Health, Loss, Observation, Observations, Session};
 use tokio_stream::StreamExt;
 
 /// Writes that have nothing to do with the crate.
@@ -147,4 +150,24 @@ async fn a_rewind_is_noticed_though_revisions_have_passed_the_old_ones() -> Test
 #[tokio::test]
 async fn a_rewind_is_noticed_though_a_member_has_the_number_of_the_revived_key() -> TestResult {
     a_revived_key_shows_the_rewind(async |session| Ok(session.group("fleet").join("here").await?)).await
+}
+
+/// After a restart, the session looks for keys on its lease that it does not use. If the lease ends meanwhile, all its
+/// keys are such, and etcd still has them.
+#[tokio::test(start_paused = true)]
+async fn a_restart_at_the_deadline_is_no_rewind() -> TestResult {
+    let ttl = Duration::from_secs(10);
+    for seed in 0..300 {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(ttl).await?;
+        let _before = session.mutex("before").lock().await?;
+        etcd.kill();
+        tokio::time::sleep(session.deadline().remaining() - Duration::from_millis(seed * 4)).await;
+        etcd.jitter(Duration::from_millis(400), seed);
+        etcd.restart();
+        let mut health = session.health();
+        let rewound = health.wait_for(|health| matches!(health, Health::Lost(Loss::Rewound)));
+        assert!(tokio::time::timeout(ttl, rewound).await.is_err(), "{seed}");
+    }
+    Ok(())
 }

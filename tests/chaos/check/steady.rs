@@ -4,6 +4,8 @@
 //!
 //! - Every question is answered, and each answer takes at most half of the TTL.
 //! - For at most [`AWAY`] in all, no answer comes. Before and after that, answers come at once.
+//!
+//! No fault rewinds the history, so no lease at all may end for that reason.
 
 use std::collections::HashMap;
 
@@ -30,6 +32,10 @@ pub(super) fn check(facts: &Facts, found: &mut Vec<Violation>) {
     for event in facts.workers() {
         if let What::Reached { sent } = event.what {
             answers.entry(event.by).or_default().push((sent, event.at));
+        }
+        if matches!(&event.what, What::Ended { why, .. } if why == "Rewound") {
+            let text = format!("process {} took the history for rewound", event.by);
+            found.push(Violation { rule: Rule::Steady, text });
         }
     }
     answers.values_mut().for_each(|answers| answers.sort_unstable());
