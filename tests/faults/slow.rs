@@ -8,7 +8,7 @@ use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::proxy::Mode;
 use crate::common::{TestResult, World, on, on_etcd, short, soon, until};
 use tenure::etcd_client::Client;
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Health, Session, SessionBuilder};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -43,6 +43,8 @@ async fn answers_that_take_up_to_half_of_the_ttl_lose_no_lease() -> TestResult {
         let detour = world.detour()?;
         for share in [0.2, 0.4, 0.5] {
             let session = Session::builder(detour.client().await?).ttl(ttl).open().await?;
+            let first = session.deadline();
+            until("it is renewed", async || session.deadline() > first).await;
             detour.link.set(Mode::LateAnswers(ttl.mul_f64(share)));
             lives(&session, ttl * if short() { 3 } else { 8 }).await.map_err(|error| format!("{share}: {error}"))?;
             detour.link.set(Mode::Pass);
@@ -51,6 +53,19 @@ async fn answers_that_take_up_to_half_of_the_ttl_lose_no_lease() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// A second stream keeps the lease then. It has a twentieth of the TTL to spare, hence the paused clock.
+#[tokio::test(start_paused = true)]
+async fn answers_may_take_half_of_the_ttl_on_a_new_stream() -> TestResult {
+    let (etcd, ttl) = (FakeEtcd::new(), Duration::from_secs(6));
+    let session = etcd.session(ttl).await?;
+    // Each way.
+    etcd.latency(ttl / 4);
+    etcd.kill();
+    etcd.restart();
+    assert!(lives(&session, ttl * 8).await? > 0, "the first renewal was not late");
+    Ok(())
 }
 
 /// With the default TTL. The outage begins in another moment between two renewals for each leader.

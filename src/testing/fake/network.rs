@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::proto::{PbLeaseKeepAliveRequest, PbLeaseKeepAliveResponse, PbWatchRequest, PbWatchResponse};
+use futures_util::TryStreamExt as _;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_stream::adapters::Chain;
@@ -117,18 +118,23 @@ impl Line {
     /// Answers the renewals of one stream, in order.
     pub(super) async fn keep_alive(
         self,
-        mut requests: Streaming<PbLeaseKeepAliveRequest>,
+        requests: Streaming<PbLeaseKeepAliveRequest>,
     ) -> Result<Replies<PbLeaseKeepAliveResponse>, Status> {
         if self.accept()? {
             return Err(broken());
         }
         let (replies, stream) = unbounded_channel();
         tokio::spawn(async move {
+            let round_trip = async |request: PbLeaseKeepAliveRequest| {
+                self.travel().await;
+                let reply = self.renew(request.id).await;
+                self.travel().await;
+                Ok(reply)
+            };
             let answer = async {
-                while let Ok(Some(request)) = requests.message().await {
-                    self.travel().await;
-                    let reply = self.renew(request.id).await;
-                    self.travel().await;
+                // A renewal does not wait for the answer to the one before.
+                let mut answers = requests.map_ok(&round_trip).try_buffered(usize::MAX);
+                while let Some(Ok(reply)) = answers.next().await {
                     let _ = replies.send(Ok(reply));
                 }
             };
