@@ -11,6 +11,7 @@ const HINTS: &[(&str, &str)] = &[
     ("broken pipe", CLOSED),
     ("connection closed", CLOSED),
     ("connection reset", CLOSED),
+    ("not connected", CLOSED),
     ("frame with invalid size", CLOSED),
     ("unspecific protocol error detected", CLOSED),
     ("received fatal alert", "the server refuses the client certificate, or asks for one"),
