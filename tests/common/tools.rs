@@ -4,6 +4,9 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
+/// For servers that a test starts by itself, as `testing::Etcd` has them: neither a busy disk nor a login holds them up.
+pub(crate) const QUICK: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
+
 /// The server: the one that `TENURE_ETCD` names, or the first on the search path.
 pub(crate) fn etcd() -> String {
     let named = env::var("TENURE_ETCD").ok().filter(|named| !named.is_empty()).map(PathBuf::from);

@@ -66,7 +66,7 @@ impl Member {
         ]);
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer]);
         command.args(["--initial-advertise-peer-urls", peer, "--initial-cluster-state", state]);
-        let etcd = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let etcd = command.args(tools::QUICK).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir, _ports: [for_clients, for_peers] })
     }
 

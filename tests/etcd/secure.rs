@@ -68,7 +68,7 @@ async fn run(dir: &Path, address: &str, peer: &str, flags: &[&str]) -> TestResul
     // The port for clients is open much earlier, and may need a certificate.
     let health = Port::reserve()?;
     command.arg(format!("--listen-metrics-urls=http://{}", health.address));
-    let mut etcd = command.args(flags).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut etcd = command.args(tools::QUICK).args(flags).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let begun = Instant::now();
     while etcd.try_wait()?.is_none() && begun.elapsed() < LIMIT {
         if get(&health.address.to_string(), "/health").await.is_ok_and(|page| page.contains("true")) {
