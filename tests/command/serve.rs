@@ -89,8 +89,9 @@ impl Browser {
     async fn start() -> TestResult<Option<Self>> {
         let dir = tempfile::tempdir()?;
         let mut driver = Command::new("chromedriver");
-        driver.env("TMPDIR", dir.path());
-        driver.arg("--port=0").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
+        let port = crate::common::port::Port::reserve()?;
+        driver.env("TMPDIR", dir.path()).arg(format!("--port={}", port.address.port()));
+        driver.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
         let mut driver = match driver.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 println!("skipped: chromedriver is not installed");
@@ -99,17 +100,10 @@ impl Browser {
             driver => driver?,
         };
         let mut lines = BufReader::new(driver.stdout.take().ok_or("it is piped")?).lines();
-        let port = loop {
-            let line = soon("ChromeDriver", lines.next_line()).await?.ok_or("ChromeDriver has ended")?;
-            let port = line.rsplit_once("on port ").map(|(_, port)| port.trim_end_matches('.').parse());
-            // Its first line repeats the port that was asked for.
-            if let Some(Ok(port @ 1..)) = port {
-                break port;
-            }
-        };
+        let mut line = async || soon("ChromeDriver", lines.next_line()).await;
+        while !line().await?.ok_or("ChromeDriver has ended")?.contains("started successfully") {}
         tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-        let address = ([127, 0, 0, 1], port).into();
-        let mut browser = Self { _driver: driver, address, session: String::new(), _dir: dir };
+        let mut browser = Self { _driver: driver, address: port.address, session: String::new(), _dir: dir };
         let mut arguments = vec!["--headless", "--disable-gpu", "--disable-quic", "--no-first-run"];
         arguments.extend(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
         arguments.extend(["--window-size=1000,700", "--hide-scrollbars"]);

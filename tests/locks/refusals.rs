@@ -366,9 +366,8 @@ async fn an_expired_token_costs_neither_a_hold_nor_a_place() -> TestResult {
 /// A typo in an address must not look like a long wait.
 #[tokio::test]
 async fn without_an_etcd_the_error_comes_within_the_time_limit() -> TestResult {
-    let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
-    let nobody = taken.local_addr()?.to_string();
-    drop(taken);
+    let port = crate::common::port::Port::reserve()?;
+    let nobody = port.address.to_string();
     let begun = Instant::now();
     let error = soon("an answer", Session::connect([nobody])).await.unwrap_err();
     assert!(matches!(error, Error::Etcd { .. }), "{error:?}");
