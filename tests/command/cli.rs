@@ -524,7 +524,7 @@ async fn a_command_is_asked_before_it_is_killed() -> TestResult {
             let script = format!(
                 "trap 'echo {name} >>{path}; exit {code}' TERM; echo {name} ready; while :; do sleep 0.02; done"
             );
-            Running::start(tenure(world, &["lock", "--ttl=4s", name, flag, "--", "sh", "-c", &script]))
+            Running::start(tenure(world, &["lock", "--ttl=8s", name, flag, "--", "sh", "-c", &script]))
         };
         let mut tidy = start("tidy", "--on-jeopardy=term", 0)?;
         let mut failed = start("failed", "--on-jeopardy=term", 5)?;
@@ -729,7 +729,7 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
     on_etcd(async |world: &World| {
         let (place, other) = (Log::new()?, Log::new()?);
         let once = |slot: &str, script: &str| {
-            let mut command = tenure(world, &["once", TTL, "report", slot, "--", "sh", "-c", script]);
+            let mut command = tenure(world, &["once", "report", slot, "--", "sh", "-c", script]);
             command.stderr(Stdio::piped());
             command
         };
@@ -752,7 +752,7 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
         assert_eq!(other.lines(), ["again", "tuesday"]);
 
         let at_most_once =
-            |script| tenure(world, &["once", "--at-most-once", TTL, "report", "friday", "--", "sh", "-c", script]);
+            |script| tenure(world, &["once", "--at-most-once", "report", "friday", "--", "sh", "-c", script]);
         assert_eq!(output(at_most_once("exit 7")).await?.status.code(), Some(7));
         assert_eq!(output(at_most_once("exit 8")).await?.status.code(), Some(0));
         assert_eq!(code(world, &["once", "report", "friday"]).await?.0, Some(2));

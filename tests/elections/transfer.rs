@@ -355,7 +355,8 @@ async fn a_ticket_gives_way_while_it_is_awaited_and_keeps_its_place_otherwise() 
         assert_eq!(order(&election).await?, ["leader", "ticket", "limited", "c"]);
         all_is_taken_away(world).await;
 
-        // Awaited now and then, in short turns.
+        // Awaited now and then, in short turns. They grow, because a read has to fit into one.
+        let mut turn = Duration::from_millis(5);
         let transfer = term.transfer_to("c");
         tokio::pin!(transfer);
         soon("the transfer", async {
@@ -363,7 +364,7 @@ async fn a_ticket_gives_way_while_it_is_awaited_and_keeps_its_place_otherwise() 
                 tokio::select! {
                     done = &mut transfer => return done,
                     _ = ticket.granted() => panic!("it leads"),
-                    () = tokio::time::sleep(Duration::from_millis(5)) => {}
+                    () = tokio::time::sleep(turn) => turn += Duration::from_millis(1),
                 }
             }
         })
