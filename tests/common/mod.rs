@@ -404,6 +404,19 @@ impl<F: Future> ByHand<F> {
         self.poll(usize::MAX, Drops::AtOnce).await
     }
 
+    /// Polls until it waits in a queue, which then has so many keys. That it is quiet does not prove it: etcd may be slow.
+    pub(crate) async fn poll_until_queued(&mut self, world: &World, prefix: &str, keys: usize) {
+        let queued = async {
+            loop {
+                assert!(matches!(self.poll_until_quiet().await, Progress::Quiet), "it does not wait in {prefix}");
+                if world.keys(prefix).await.len() == keys {
+                    return;
+                }
+            }
+        };
+        soon("it queues", queued).await;
+    }
+
     /// Polls it to its end, however long that takes.
     pub(crate) async fn end(self) -> F::Output {
         soon("it ends", self.future).await

@@ -176,7 +176,7 @@ async fn an_acquisition_dropped_at_its_grant_leaves_the_hold_to_the_next() -> Te
                 assert!(polls < MANY, "{case}");
                 let guard = kind.lock(&holding).await?;
                 let mut future = ByHand::new(acquire(session.clone()));
-                assert!(matches!(future.poll_until_quiet().await, Progress::Quiet), "{case}");
+                future.poll_until_queued(world, "name/", 2).await;
                 let mut next = kind.enqueue(&other).await?;
                 assert_eq!(next.position().await?, 2, "{case}");
                 guard.unlock().await?;
@@ -337,7 +337,7 @@ async fn several_locks_dropped_when_the_one_is_free_give_back_all() -> TestResul
                 assert!(polls < MANY, "{case}");
                 let guard = holding.mutex("b").lock().await?;
                 let mut future = ByHand::new(acquire(session.clone()));
-                assert!(matches!(future.poll_until_quiet().await, Progress::Quiet), "{case}");
+                future.poll_until_queued(world, "b/", 2).await;
                 assert_eq!(standing(world).await, [1, 2, 0], "{case}");
                 let mut next = other.mutex("b").enqueue().await?;
                 guard.unlock().await?;
@@ -372,7 +372,7 @@ async fn an_owner_s_dropped_try_leaves_its_clone_the_place() -> TestResult {
                 let case = format!("limited: {limited}, {polls} polls, {drops:?}, released: {released}");
                 let guard = holding.mutex("name").lock().await?;
                 let mut waiting = ByHand::new(owner.lock());
-                assert!(matches!(waiting.poll_until_quiet().await, Progress::Quiet), "{case}");
+                waiting.poll_until_queued(world, "name/", 2).await;
                 let mut next = other.mutex("name").enqueue().await?;
                 let mut trying = ByHand::new(attempt());
                 let mut progress = trying.poll(polls, drops).await;
@@ -417,7 +417,7 @@ async fn a_candidate_dropped_while_it_gives_way_is_not_waited_for() -> TestResul
                 let term = leader.election("name").campaign("").await?;
                 let election = between.election("name");
                 let mut giving_way = ByHand::new(election.campaign(""));
-                assert!(matches!(giving_way.poll_until_quiet().await, Progress::Quiet), "{case}");
+                giving_way.poll_until_queued(world, "name/", 2).await;
                 let mut next = heir.election("name").enqueue("").await?;
                 let next = tokio::spawn(async move { next.granted().await });
                 let transfer = tokio::spawn(async move { term.transfer_to("heir").await });

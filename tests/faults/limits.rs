@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
 use futures_util::future::join_all;
 use tenure::{Error, Guard, Loss};
 use tokio::time::{Instant, timeout};
@@ -71,7 +71,8 @@ async fn a_wait_that_began_before_etcd_hangs_ends_at_its_limit() -> TestResult {
         let mutex = waiting.mutex("name");
         let limit = Duration::from_secs(2);
         let (begun, wait) = (Instant::now(), tokio::spawn(async move { mutex.try_lock_for(limit).await }));
-        until("it queues", async || world.keys("name/").await.len() == 2).await;
+        // Two of them are the waiter's: it has heard that it must wait.
+        equals("watches", 5.0, async || world.watches().await).await;
         let none = takes(world, limit.saturating_sub(begun.elapsed()), wait).await???;
         assert!(none.is_none());
         guard.unlock().await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::etcdctl::Etcdctl;
-use crate::common::{ByHand, Progress, TestResult, World, equals, on_etcd, soon};
+use crate::common::{ByHand, TestResult, World, equals, on_etcd, soon};
 
 /// What it leaves behind when it ends: it does not revoke its lease.
 const TTL: &str = "--ttl=2";
@@ -124,8 +124,7 @@ async fn ours_between<G>(
     let mut theirs = Etcdctl::run(world, &["lock", TTL, name])?;
     theirs.line().await?;
     let mut locking = ByHand::new(ours);
-    assert!(matches!(locking.poll_until_quiet().await, Progress::Quiet), "granted beside theirs");
-    assert_eq!(world.keys(&queue).await.len(), 2);
+    locking.poll_until_queued(world, &queue, 2).await;
     let endpoints = format!("--endpoints={}", world.etcd.endpoints()[0]);
     let oldest = ["etcdctl", &endpoints, "get", &queue, "--prefix", "--keys-only", "--sort-by=CREATE", "--limit=1"];
     let next = Etcdctl::run(world, &[["lock", TTL, name, "--"].as_slice(), &oldest].concat())?;

@@ -14,8 +14,9 @@ fn owner(session: &Session) -> ReentrantMutex {
     session.mutex("name").reentrant()
 }
 
-async fn is_quiet<F: Future<Output = tenure::Result<Guard>>>(lock: &mut ByHand<F>) {
-    assert!(matches!(lock.poll_until_quiet().await, Progress::Quiet), "it does not wait");
+/// It waits behind the holder.
+async fn queues<F: Future<Output = tenure::Result<Guard>>>(world: &World, lock: &mut ByHand<F>) {
+    lock.poll_until_queued(world, "name/", 2).await;
 }
 
 /// One task that locked twice would wait for itself for ever.
@@ -64,7 +65,7 @@ async fn two_owners_exclude_each_other_and_everyone_else() -> TestResult {
             assert!(other.try_lock_for(Duration::ZERO).await?.is_none());
             equals("the try has left", 1, async || world.keys("name/").await.len()).await;
             let mut locking = ByHand::new(other.lock());
-            is_quiet(&mut locking).await;
+            queues(world, &mut locking).await;
             let mut ticket = plain.enqueue().await?;
 
             drop(guards);
@@ -144,7 +145,7 @@ async fn clones_that_wait_share_a_place_which_goes_with_the_last() -> TestResult
             let guard = other.mutex("name").lock().await?;
             let [mut first, mut second, mut third] = [(); 3].map(|()| ByHand::new(owner.lock()));
             for locking in [&mut first, &mut second, &mut third] {
-                is_quiet(locking).await;
+                queues(world, locking).await;
             }
             let mut next = other.mutex("name").enqueue().await?;
             assert_eq!((owner.queue().await?.len(), next.position().await?), (3, 2));
@@ -156,8 +157,8 @@ async fn clones_that_wait_share_a_place_which_goes_with_the_last() -> TestResult
             let guard = soon("it is its turn", next.granted()).await?;
 
             let [mut first, mut second] = [(); 2].map(|()| ByHand::new(owner.lock()));
-            is_quiet(&mut first).await;
-            is_quiet(&mut second).await;
+            queues(world, &mut first).await;
+            queues(world, &mut second).await;
             drop((second, first));
             equals("the place is given up", 1, async || world.keys("name/").await.len()).await;
             guard.unlock().await?;
@@ -175,8 +176,8 @@ async fn a_grant_is_shared_with_everyone_who_waits() -> TestResult {
         let owner = owner(&session);
         let guard = other.mutex("name").lock().await?;
         let [mut first, mut second] = [(); 2].map(|()| ByHand::new(owner.lock()));
-        is_quiet(&mut first).await;
-        is_quiet(&mut second).await;
+        queues(world, &mut first).await;
+        queues(world, &mut second).await;
         let mut next = other.mutex("name").enqueue().await?;
         guard.unlock().await?;
         let guard = first.end().await;
@@ -207,7 +208,7 @@ async fn a_clone_dropped_at_any_poll_leaves_the_other_its_place() -> TestResult 
                         let (mut first, mut second) = (ByHand::new(owner.lock()), ByHand::new(owner.lock()));
                         if waits {
                             held = Some(other.mutex("name").lock().await?);
-                            is_quiet(&mut first).await;
+                            queues(world, &mut first).await;
                         }
                         assert!(matches!(second.poll(1, Drops::AtOnce).await, Progress::Polled), "{case}");
                         let mut next = None;
@@ -240,7 +241,7 @@ async fn a_lock_that_nobody_polls_keeps_no_clone_waiting() -> TestResult {
         let owner = owner(&session);
         let guard = other.mutex("name").lock().await?;
         let mut kept = ByHand::new(owner.lock());
-        is_quiet(&mut kept).await;
+        queues(world, &mut kept).await;
         let (guard, unlocked) = soon("it is its turn", async { tokio::join!(owner.lock(), guard.unlock()) }).await;
         unlocked?;
         let guard = guard?;
@@ -276,7 +277,7 @@ async fn a_try_shares_what_it_gets_with_a_clone_that_waits() -> TestResult {
         }
         let guard = other.mutex("name").lock().await?;
         let mut locking = ByHand::new(owner.lock());
-        is_quiet(&mut locking).await;
+        queues(world, &mut locking).await;
         assert!(soon("it does not wait", owner.try_lock()).await?.is_none());
         assert!(soon("it does not wait", owner.try_lock_for(Duration::ZERO)).await?.is_none());
         assert_eq!(owner.queue().await?.len(), 2, "the clone's place is gone");

@@ -238,6 +238,7 @@ async fn another_number_of_permits_is_refused_while_the_name_is_in_use() -> Test
             refused(13, comes.try_acquire().await.err()).await;
             drop(waiting);
             guard.unlock().await?;
+            equals("keys", 0, async || world.keys("name/").await.len()).await;
             // Nobody uses it: the number is free to change.
             comes.acquire().await?.unlock().await?;
         }

@@ -149,6 +149,7 @@ async fn a_wait_behind_a_key_without_a_lease_is_warned_of_once() -> TestResult {
         let session = session(world).await?;
         let mut ticket = session.mutex("name").enqueue().await?;
         common::waits(&mut ticket).await;
+        until("it warns", async || !seen.warnings().is_empty()).await;
         world.client().delete("name/stray", None).await?;
         common::holds(&mut ticket).await?.unlock().await?;
         let warned = seen.warnings();
