@@ -58,7 +58,11 @@ impl Terminal {
             "stty rows 24 cols 80; echo tty $(tty); before=$(stty -g); sh -c 'echo pid $$; exec {TENURE} top {args}'; \
              echo code $?; [ $before = $(stty -g) ] && echo as before"
         );
-        let mut command = program("script", world, &["-qec", &script, "/dev/null"]);
+        Self::run(world, &script, set)
+    }
+
+    fn run(world: &World, script: &str, set: &[(&str, &str)]) -> TestResult<Self> {
+        let mut command = program("script", world, &["-qec", script, "/dev/null"]);
         let mut child = command.envs(set.iter().copied()).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let keys = child.stdin.take().expect("it is piped");
         let output = child.stdout.take().expect("it is piped");
@@ -225,6 +229,23 @@ async fn the_terminal_is_given_back_however_it_ends() -> TestResult {
     .await
 }
 
+/// The shell keeps the signal to itself here, so the next drawing fails.
+#[tokio::test]
+async fn a_terminal_that_closes_is_no_crash() -> TestResult {
+    on_etcd(async |world: &World| {
+        let file = tempfile::NamedTempFile::new()?;
+        let script = format!("stty rows 24 cols 80; trap : HUP; {TENURE} top; echo $? >{}", file.path().display());
+        let mut top = Terminal::run(world, &script, &[])?;
+        top.shows("it runs", |top| top.text().contains("0 names")).await?;
+        top.child.kill().await?;
+        let code = || fs::read_to_string(&file).expect("it exists");
+        until("it ends", async || code().ends_with('\n')).await;
+        assert_eq!(code(), "1\n");
+        Ok(())
+    })
+    .await
+}
+
 /// Only what is visible is drawn, whatever the size.
 #[tokio::test]
 async fn thousands_of_names_fit_any_terminal() -> TestResult {
@@ -258,6 +279,8 @@ async fn thousands_of_names_fit_any_terminal() -> TestResult {
         top.parser.screen_mut().set_size(size(5), size(80));
         resize(5, 80).await?;
         top.shows("less of them", last("many/2999")).await?;
+        top.types("\x1b[H").await?;
+        top.shows("the beginning", |top| !top.row("many/0000").is_empty()).await?;
         top.types("q").await?;
         top.ends_with(0).await?;
         world.client().lease_revoke(lease).await?;

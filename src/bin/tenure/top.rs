@@ -7,6 +7,7 @@ mod view;
 
 use std::env;
 use std::io::{self, IsTerminal as _, stdout};
+use std::mem::ManuallyDrop;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crossterm::event::{Event, EventStream};
@@ -154,17 +155,20 @@ fn ticks(period: Duration) -> Interval {
 }
 
 /// The terminal, until this is dropped. A panic also restores it.
-struct Fullscreen(DefaultTerminal);
+///
+/// If the terminal has closed, ratatui's own `drop` and `restore` print an error on it, which panics.
+struct Fullscreen(ManuallyDrop<DefaultTerminal>);
 
 impl Fullscreen {
     fn enter() -> io::Result<Self> {
-        Ok(Self(ratatui::try_init().inspect_err(|_| ratatui::restore())?))
+        let terminal = ratatui::try_init().inspect_err(|_| drop(ratatui::try_restore()))?;
+        Ok(Self(ManuallyDrop::new(terminal)))
     }
 }
 
 impl Drop for Fullscreen {
     fn drop(&mut self) {
         let _ = self.0.show_cursor();
-        ratatui::restore();
+        let _ = ratatui::try_restore();
     }
 }
