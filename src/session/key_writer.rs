@@ -188,11 +188,13 @@ impl KeyWriter {
             return Ok(true);
         }
         let (mut delays, mut may_fence, begun) = (retry::delays(), true, Instant::now());
+        let (mut on, earlier) = (lease.id, self.leases[1]);
         loop {
             // If the answer to a write was lost, we do not know the revision of the key. And if that write is still on
             // its way, it must not create the key again: the new fence key prevents that.
-            let stands = if self.unsure || self.may_exist {
-                Compare::lease(self.key.as_str(), CompareOp::Equal, lease.id)
+            let by_lease = self.unsure || self.may_exist;
+            let stands = if by_lease {
+                Compare::lease(self.key.as_str(), CompareOp::Equal, on)
             } else {
                 Compare::mod_revision(self.key.as_str(), CompareOp::Equal, self.modified)
             };
@@ -208,6 +210,11 @@ impl KeyWriter {
                 Ok(reply) => {
                     if self.unsure && may_fence {
                         lease.learn_fence(reply.header().map_or(0, |header| header.revision()));
+                    }
+                    // If the write that moves the key was not applied, it is still on the earlier lease.
+                    if by_lease && !reply.succeeded() && earlier != 0 && on != earlier {
+                        on = earlier;
+                        continue;
                     }
                     return Ok(!self.unsure || may_fence);
                 }

@@ -6,6 +6,7 @@ use crate::common::proxy::Mode;
 use crate::common::{ByHand, Drops, TestResult, World, equals, on_etcd, soon, until};
 use tenure::Error;
 use tenure::etcd_client::PutOptions;
+use tenure::testing::FakeEtcd;
 
 async fn value(world: &World, key: &str) -> Option<(String, i64)> {
     let found = world.client().get(key, None).await.expect("etcd answers");
@@ -155,4 +156,22 @@ async fn an_outage_is_waited_out() -> TestResult {
         Ok(())
     })
     .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_is_withdrawn_on_its_way_to_the_next_lease() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(10)).await?;
+    let registration = session.register("service", "here").await?;
+    // While it exists, the session does not revoke the old lease.
+    let _guard = session.mutex("name").lock().await?;
+    etcd.kill();
+    session.health().wait_for(|health| matches!(health, tenure::Health::Lost(_))).await?;
+    etcd.latency(Duration::from_millis(50));
+    etcd.restart();
+    session.health().wait_for(|health| health.is_safe()).await?;
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    registration.withdraw().await?;
+    assert_eq!(etcd.client().await?.get("service", None).await?.count(), 0);
+    Ok(())
 }
