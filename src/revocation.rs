@@ -222,7 +222,12 @@ impl QueueHandle {
         note.write_soon(request).await?;
 
         let (replaced, view) = (CancellationToken::new(), self.view().clone());
-        let last = view.request.lock().unwrap_or_else(PoisonError::into_inner).replace(replaced.clone().drop_guard());
+        let mut last = view.request.lock().unwrap_or_else(PoisonError::into_inner);
+        // The last request may be one of the next lease by now.
+        if let Some(loss) = lease.loss() {
+            return Err(loss.into());
+        }
+        *last = Some(replaced.clone().drop_guard());
         drop(last);
         let holders: Vec<_> = holders.iter().map(|kv| (Key::from(kv.key()), kv.create_revision())).collect();
         let lease = lease.clone();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::common::etcdctl::Etcdctl;
 use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, holds, on_etcd, soon, until};
 use tenure::etcd_client::{CompactionOptions, PutOptions};
+use tenure::testing::FakeEtcd;
 use tenure::{Error, FencingToken, Guard, Loss, RevocationRequested, Session, Waiter};
 
 async fn named(world: &World, identity: &str) -> TestResult<Session> {
@@ -415,4 +416,23 @@ async fn etcdctl_s_hold_can_be_ended_by_force_and_is_asked_in_vain() -> TestResu
         Ok(())
     })
     .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_of_a_lost_lease_does_not_replace_a_later_one() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let guard = etcd.session(LONG).await?.mutex("name").lock().await?;
+    let operator = etcd.session(LONG).await?;
+    let (mutex, lease, before) = (operator.mutex("name"), operator.lease_id(), etcd.revision());
+    let mut first = ByHand::new(mutex.request_revocation("first"));
+    while etcd.revision() == before {
+        assert!(matches!(first.poll(1, Drops::AtOnce).await, Progress::Polled));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    etcd.expire(lease);
+    until("it has a new lease", async || operator.lease_id() != lease).await;
+    mutex.request_revocation("second").await?;
+    assert!(matches!(first.end().await, Err(Error::Lost(_))));
+    assert_eq!(soon("it is asked", guard.revocation_requested()).await.reason(), "second");
+    Ok(())
 }
