@@ -34,6 +34,7 @@ impl Core {
                 // The user may not read these keys.
                 Err(Some(error)) if verdict(&error) == Verdict::Never => return,
                 Err(error) => {
+                    drop(lease);
                     if error.is_some_and(|error| verdict(&error) == Verdict::Reauthenticate) {
                         let _ = self.reauthenticate().await;
                     }
