@@ -258,3 +258,15 @@ fn a_try_does_not_hold_by_the_late_key_of_an_earlier_place() {
     play(&mut world, &[RestoreAhead, Advance(0), Acquire(0, Try), Advance(1), Advance(1)]);
     assert!(world.holds(1) && !world.holds(0));
 }
+
+/// The new fence gets the revision that the old one had before a rewind, so it does not stop the late request.
+#[test]
+fn a_fence_that_does_not_advance_proves_a_rewind() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX; 3], 1));
+    let give_up = |t| [Acquire(t, Wait), Release(t, AtOnce), Delay(0), Advance(0), Advance(0)];
+    play(&mut world, &[Save]);
+    play(&mut world, &give_up(0));
+    play(&mut world, &[Restore]);
+    play(&mut world, &give_up(1));
+    assert!(world.apply(Acquire(2, Wait)).is_none(), "the session has kept its lease");
+}

@@ -168,14 +168,16 @@ pub(crate) struct Request {
     pub(crate) place: PlaceId,
     pub(crate) rule: Rule,
     pub(crate) failures: u32,
+    /// The revision of the fence when it was sent.
+    pub(crate) fence: Revision,
     pub(crate) op: Op,
 }
 
 /// Lists have the keys that the rule of the request waits for.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    /// Creates the key if it does not exist and the fence has this revision.
-    Enter { key: Key, value: Arc<[u8]>, fence: Revision, way: Way },
+    /// Creates the key if it does not exist and the fence is unchanged.
+    Enter { key: Key, value: Arc<[u8]>, way: Way },
     /// Lists before a try, in key order.
     Peek { limit: usize },
     /// Writes the fence key, which somebody has deleted.

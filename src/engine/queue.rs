@@ -251,9 +251,7 @@ impl Queue {
         let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("it is on its way");
         *copies += 1;
         let mut copy = Request::clone(request);
-        if let Op::Enter { fence, .. } = &mut copy.op {
-            *fence = common.fence;
-        }
+        copy.fence = common.fence;
         self.may_come_late(&copy);
         common.outputs.push(Output::Send(Arc::new(copy)));
     }
@@ -296,7 +294,7 @@ impl Queue {
         common.turns -= usize::from(has_turn);
         let Place { rule, failures, .. } = *self.places[&place];
         let (id, terms, name) = (common.next_id(), common.terms.clone(), self.name.clone());
-        let request = Arc::new(Request { id, terms, name, place, rule, failures, op });
+        let request = Arc::new(Request { id, terms, name, place, rule, failures, fence: common.fence, op });
         self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_turn });
         common.outputs.push(Output::Send(request));
         id

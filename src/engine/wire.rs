@@ -32,7 +32,7 @@ impl Request {
         let get = |options| Call::Get(self.name.prefix().into(), options);
         let rewrite = || self.put(self.terms.fence_key.as_bytes(), self.terms.fence_value.as_bytes());
         match &self.op {
-            Op::Enter { key, value, fence, way } => Call::Txn(self.enter(key, value, *fence, *way)),
+            Op::Enter { key, value, way } => Call::Txn(self.enter(key, value, *way)),
             Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
             Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
             Op::Vet => get(GetOptions::new().with_prefix()),
@@ -74,9 +74,9 @@ impl Request {
         let listing = |index: usize| ranges.get(index).map(|range| self.listing(range, at));
         Some(match &self.op {
             Op::Enter { .. } if txn.succeeded() => Reply::Entered { created: at, at, listing: listing(0) },
-            Op::Enter { fence, .. } => match (ranges.first()?.kvs(), ranges.get(1)?.kvs()) {
+            Op::Enter { .. } => match (ranges.first()?.kvs(), ranges.get(1)?.kvs()) {
                 ([own], _) => Reply::Entered { created: own.create_revision(), at, listing: listing(2) },
-                (_, [found]) if found.mod_revision() == *fence => Reply::Listed(listing(2)?),
+                (_, [found]) if found.mod_revision() == self.fence => Reply::Listed(listing(2)?),
                 (_, found) => Reply::Fenced(found.first().map(KeyValue::mod_revision)),
             },
             Op::Leave { keys, .. } if keys.len() != existed.len() => return None,
@@ -84,12 +84,12 @@ impl Request {
         })
     }
 
-    fn enter(&self, key: &Key, value: &[u8], fence: Revision, way: Way) -> Txn {
+    fn enter(&self, key: &Key, value: &[u8], way: Way) -> Txn {
         let (prefix, fence_key) = (self.name.prefix(), self.terms.fence_key.as_bytes());
         let list = |limit| TxnOp::get(prefix, Some(self.range(limit)));
         let find = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
         let mut conditions = vec![
-            Compare::mod_revision(fence_key, CompareOp::Equal, fence),
+            Compare::mod_revision(fence_key, CompareOp::Equal, self.fence),
             Compare::create_revision(key.to_vec(), CompareOp::Equal, 0),
         ];
         let (mut then, mut otherwise) = (Vec::with_capacity(2), vec![find(key), find(fence_key)]);

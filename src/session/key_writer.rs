@@ -205,11 +205,15 @@ impl KeyWriter {
             let delete = TxnOp::delete(self.key.as_str(), None);
             let ops: Vec<_> = fence.clone().into_iter().chain([delete]).collect();
             let txn = Txn::new().when([stands]).and_then(ops).or_else(fence.into_iter().collect::<Vec<_>>());
-            let mut kv = core.kv.clone();
+            let (mut kv, known) = (core.kv.clone(), lease.fence());
             match core.call(kv.txn(txn)).await {
                 Ok(reply) => {
                     if self.unsure && may_fence {
-                        lease.learn_fence(reply.header().map_or(0, |header| header.revision()));
+                        match reply.header().map_or(0, |header| header.revision()) {
+                            // Only a rewind gives a revision out twice. This fence stops no late write.
+                            at if at == known => lease.disown(),
+                            at => lease.learn_fence(at),
+                        }
                     }
                     // If the write that moves the key was not applied, it is still on the earlier lease.
                     if by_lease && !reply.succeeded() && earlier != 0 && on != earlier {

@@ -59,8 +59,7 @@ impl Queue {
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
-            let enter =
-                |way| Op::Enter { key: place.key.clone(), value: place.value.clone(), fence: common.fence, way };
+            let enter = |way| Op::Enter { key: place.key.clone(), value: place.value.clone(), way };
             let limit = common.terms.limits.list.max(place.rule.permits as usize);
             let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
             let op = match place.step {
@@ -92,7 +91,7 @@ impl Queue {
             (Reply::Listed(listing), Op::Vet) => self.vetted(common, id, &listing),
             (Reply::Listed(listing), _) => self.peeked(common, id, &listing),
             (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
-            (Reply::Fenced(Some(found)), Op::Enter { fence, .. }) if found < *fence => {
+            (Reply::Fenced(Some(found)), _) if found < request.fence => {
                 common.outputs.push(Output::EndLease(Loss::Rewound));
             }
             (Reply::Fenced(Some(fence)) | Reply::Written { at: fence, .. }, _) => {

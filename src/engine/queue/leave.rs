@@ -10,7 +10,8 @@ use std::mem::take;
 
 use super::{Common, Place, Queue, Stage};
 use crate::engine::line::Absence;
-use crate::engine::messages::{Cause, Deletion, End, Failure, HandOver, News, Op, PlaceId, Reply, Request};
+use crate::engine::messages::{Cause, Deletion, End, Failure, HandOver, News, Op, Output, PlaceId, Reply, Request};
+use crate::error::Loss;
 
 /// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
 const BATCHES: usize = 2;
@@ -77,6 +78,10 @@ impl Queue {
             let again = if fence && !is_refused { &mut self.exits.fenced } else { &mut self.exits.plain };
             return keys.iter().rev().for_each(|key| again.push_front(key.clone()));
         };
+        // Within one history, a write has a new revision. With the old one, the fence would stop no late request.
+        if fence && at <= request.fence {
+            return common.outputs.push(Output::EndLease(Loss::Rewound));
+        }
         if fence {
             common.fence = common.fence.max(at);
         }
