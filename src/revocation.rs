@@ -223,7 +223,7 @@ impl QueueHandle {
 
         let (replaced, view) = (CancellationToken::new(), self.view().clone());
         let mut last = view.request.lock().unwrap_or_else(PoisonError::into_inner);
-        // The last request may be one of the next lease by now.
+        // Otherwise it could replace a newer request, which was made under the next lease.
         if let Some(loss) = lease.loss() {
             return Err(loss.into());
         }

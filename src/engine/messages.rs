@@ -168,7 +168,7 @@ pub(crate) struct Request {
     pub(crate) place: PlaceId,
     pub(crate) rule: Rule,
     pub(crate) failures: u32,
-    /// The revision of the fence when it was sent.
+    /// The revision of the fence key, as the session knew it when it sent the request.
     pub(crate) fence: Revision,
     pub(crate) op: Op,
 }

@@ -13,7 +13,7 @@
 //! 3. A state of the session's own keys that its requests cannot have caused: the fence key is older than before, a key
 //!    exists before the session has written it, or a key exists that the session has deleted. This also finds a rewound
 //!    history whose revisions are already higher than the old ones, because others wrote many keys or the snapshot was
-//!    restored with `--bump-revision`. A write of the fence key that gets its former revision again is such a state, too.
+//!    restored with `--bump-revision`. It is also a proof if a write leaves the revision of the fence key unchanged.
 //!
 //! The session checks all three whenever it had to open its watch stream again, because etcd cannot change its history
 //! without a restart.

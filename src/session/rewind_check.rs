@@ -23,7 +23,7 @@ impl Core {
             };
             let found = tokio::select! {
                 found = self.is_as_it_was(&lease) => found,
-                // It is revoked only when nobody refers to it any more.
+                // An ended lease is revoked only when its last reference is dropped.
                 () = lease.over() => return,
             };
             match found {

@@ -153,7 +153,7 @@ async fn a_rewind_is_noticed_though_a_member_has_the_number_of_the_revived_key()
 }
 
 /// After a restart, the session looks for keys on its lease that it does not use. If the lease ends meanwhile, all its
-/// keys are such, and etcd still has them.
+/// keys are unused, and etcd still has them.
 #[tokio::test(start_paused = true)]
 async fn a_restart_at_the_deadline_is_no_rewind() -> TestResult {
     let ttl = Duration::from_secs(10);
