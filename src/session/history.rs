@@ -10,7 +10,7 @@
 //! 1. A linearizable reply whose revision is lower than one that was known when its request was sent. Replies to
 //!    requests that travelled together have no order among each other.
 //! 2. A linearizable reply from another cluster: a restored snapshot mostly makes one.
-//! 3. A state of the session's own keys that its requests cannot have caused: the fence key is older than before, a key
+//! 3. A state of the session's own keys that its requests cannot have caused: a key is older than its last write, a key
 //!    exists before the session has written it, or a key exists that the session has deleted. This also finds a rewound
 //!    history whose revisions are already higher than the old ones, because others wrote many keys or the snapshot was
 //!    restored with `--bump-revision`. It is also a proof if a write leaves the revision of the fence key unchanged.

@@ -90,7 +90,12 @@ impl KeyWriter {
                 Err(error) => Err(error),
             };
             match written {
-                Ok(Ok(true)) => return Ok(()),
+                Ok(Ok(true)) => {
+                    if self.modified != self.created {
+                        core.remember_change(lease, &self.key, self.modified).await;
+                    }
+                    return Ok(());
+                }
                 Ok(Ok(false)) => {}
                 Ok(Err(unwritten)) => return Err(unwritten),
                 Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {
@@ -208,12 +213,16 @@ impl KeyWriter {
             let (mut kv, known) = (core.kv.clone(), lease.fence());
             match core.call(kv.txn(txn)).await {
                 Ok(reply) => {
+                    let at = reply.header().map_or(0, |header| header.revision());
                     if self.unsure && may_fence {
-                        match reply.header().map_or(0, |header| header.revision()) {
+                        match at {
                             // Only a rewind gives a revision out twice. This fence stops no late write.
                             at if at == known => lease.disown(),
                             at => lease.learn_fence(at),
                         }
+                    }
+                    if reply.succeeded() {
+                        core.remember_change(lease, &self.key, at).await;
                     }
                     // If the write that moves the key was not applied, it is still on the earlier lease.
                     if by_lease && !reply.succeeded() && earlier != 0 && on != earlier {

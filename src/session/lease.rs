@@ -1,8 +1,9 @@
 //! One lease: its deadline, its fence key, and how it ended. A key belongs to the lease under which it was created, not
 //! to the session's newest one.
 
-use std::sync::OnceLock;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -12,6 +13,7 @@ use super::kv::Epoch;
 use super::renewal_times;
 use crate::clock::{Deadline, Moment};
 use crate::error::{Loss, Verdict, verdict};
+use crate::name::{Key, Revision};
 use crate::retry;
 use etcd_client::LeaseClient;
 
@@ -27,6 +29,7 @@ pub(crate) struct Lease {
     sent: AtomicU64,
     /// The last known mod revision of the fence key.
     fence: AtomicI64,
+    changes: Mutex<HashMap<Key, Revision>>,
     /// etcd has refused the last renewal.
     refused: AtomicBool,
     loss: OnceLock<Loss>,
@@ -64,6 +67,7 @@ impl Lease {
             ttl,
             sent: AtomicU64::new(sent.as_nanos()),
             fence: AtomicI64::new(0),
+            changes: Mutex::default(),
             refused: AtomicBool::new(false),
             loss: OnceLock::new(),
             over: CancellationToken::new(),
@@ -137,6 +141,11 @@ impl Lease {
     /// Completes when the history that has it is rewound.
     pub(super) async fn rewound(&self) {
         self.epoch.over().await;
+    }
+
+    /// When the session last updated or withdrew each key. An older state of such a key proves a rewind.
+    pub(super) fn changes(&self) -> MutexGuard<'_, HashMap<Key, Revision>> {
+        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn fence(&self) -> i64 {

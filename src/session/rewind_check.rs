@@ -11,7 +11,23 @@ use crate::name::Revision;
 use crate::retry;
 use etcd_client::{Error, LeaseTimeToLiveOptions};
 
+/// Limits the memory of a session that registers ever new keys.
+const CHANGES: usize = 256;
+
 impl Core {
+    /// Remembers that the session has updated or deleted `key` at the revision `at`.
+    pub(super) async fn remember_change(&self, lease: &Lease, key: &str, at: Revision) {
+        let is_full = {
+            let mut changes = lease.changes();
+            changes.insert(key.as_bytes().into(), at).is_none() && changes.len().is_multiple_of(CHANGES)
+        };
+        // A snapshot that lacks one of these changes also lacks the new fence.
+        if is_full && let Ok(fence) = self.rewrite_fence(lease).await {
+            lease.learn_fence(fence);
+            lease.changes().retain(|_, at| *at > fence);
+        }
+    }
+
     /// Asks etcd until it has answered, or the lease has ended. Ends the lease if the history was rewound.
     pub(super) async fn doubt_history(self: &Arc<Self>) {
         let mut delays = retry::delays();
@@ -44,16 +60,21 @@ impl Core {
         }
     }
 
-    /// Returns whether the session's own keys are as it left them: the fence key is not an older one, and the lease has
+    /// Returns whether the session's own keys are as it left them: none is older than its last change, and the lease has
     /// no key that the session has deleted.
     async fn is_as_it_was(self: &Arc<Self>, lease: &Arc<Lease>) -> Result<bool, Option<Error>> {
-        let known = lease.fence();
-        if self.modified(self.fence_key(lease.id).into_bytes()).await?.is_some_and(|(_, modified)| modified < known) {
+        let changes = lease.changes().clone();
+        if self.is_older(self.fence_key(lease.id).as_bytes(), lease.fence()).await? {
             return Ok(false);
         }
         let mut client = self.client.lease_client();
         let options = LeaseTimeToLiveOptions::new().with_keys();
         let found = self.call(client.time_to_live(lease.id, Some(options))).await?;
+        for (key, changed) in found.keys().iter().filter_map(|key| changes.get_key_value(key.as_slice())) {
+            if self.is_older(key, *changed).await? {
+                return Ok(false);
+            }
+        }
         let mut keys: Vec<_> = found.keys().iter().collect();
         self.report(|places| keys.retain(|key| !places.engine.has_created(key)));
         for key in keys {
@@ -62,6 +83,10 @@ impl Core {
             }
         }
         Ok(true)
+    }
+
+    async fn is_older(&self, key: &[u8], known: Revision) -> Result<bool, Option<Error>> {
+        Ok(self.modified(key.to_vec()).await?.is_some_and(|(_, modified)| modified < known))
     }
 
     /// Returns whether a key exists although nobody in this session uses it. Somebody may use its number for a moment

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, wipe};
-use crate::common::{TestResult, World, on_etcd, soon};
+use crate::common::{TestResult, World, on_etcd, soon, until};
 use tenure::etcd_client::Client;
 use tenure::testing::FakeEtcd;
-use tenure::{Guard, Health, Loss, Observation, Observations, Session};
+use tenure::{Guard, Health, Loss, Observation, Observations, Registration, Session};
 use tokio_stream::StreamExt;
 
 /// Writes that have nothing to do with the crate.
@@ -115,16 +115,18 @@ async fn all_start_afresh_when_the_data_are_deleted() -> TestResult {
 }
 
 /// Other sessions write so much before this one has reconnected that revisions are higher than it ever saw. Its own keys
-/// show the rewind: one that it has deleted stands again.
-async fn a_revived_key_shows_the_rewind<T>(meanwhile: impl AsyncFnOnce(&Session) -> TestResult<T>) -> TestResult {
+/// show the rewind: the snapshot is from between `make` and `change`.
+async fn an_undone_change_shows_the_rewind<T, U>(
+    make: impl AsyncFnOnce(&Session) -> tenure::Result<T>,
+    change: impl AsyncFnOnce(&Session, T) -> tenure::Result<U>,
+) -> TestResult {
     on_etcd(async |world: &World| {
-        let (detour, other) = (world.detour()?, world.session().await?);
+        let detour = world.detour()?;
         let away = detour.session().await?;
-        let released = away.mutex("released").lock().await?;
+        let made = make(&away).await?;
         let held = away.mutex("held").lock().await?;
         let snapshot = Snapshot::save(&world.etcd).await?;
-        released.unlock().await?;
-        let _kept = meanwhile(&away).await?;
+        let changed = change(&away, made).await?;
         detour.link.set(Mode::Cut);
         snapshot.restore(&world.etcd, Cluster::Same).await?;
         put(&mut world.client(), 100).await?;
@@ -132,24 +134,91 @@ async fn a_revived_key_shows_the_rewind<T>(meanwhile: impl AsyncFnOnce(&Session)
 
         assert_eq!(soon("the hold is lost", held.lost()).await, Loss::Rewound);
         // The lease goes once nobody has a guard under it.
-        drop(held);
-        let next = soon("it is free", other.mutex("released").lock()).await?;
-        next.unlock().await?;
+        drop((held, changed));
+        until("nothing is left", async || world.keys("undone").await.is_empty()).await;
         world.client().delete("other", None).await?;
         Ok(())
     })
     .await
 }
 
+async fn lock(session: &Session) -> tenure::Result<Guard> {
+    session.mutex("undone").lock().await
+}
+
+async fn register(session: &Session) -> tenure::Result<Registration> {
+    session.register("undone", "old").await
+}
+
 #[tokio::test]
 async fn a_rewind_is_noticed_though_revisions_have_passed_the_old_ones() -> TestResult {
-    a_revived_key_shows_the_rewind(async |_| Ok(())).await
+    an_undone_change_shows_the_rewind(lock, async |_, guard| guard.unlock().await).await
 }
 
 /// Otherwise the key would block its lock for as long as the session lives.
 #[tokio::test]
 async fn a_rewind_is_noticed_though_a_member_has_the_number_of_the_revived_key() -> TestResult {
-    a_revived_key_shows_the_rewind(async |session| Ok(session.group("fleet").join("here").await?)).await
+    an_undone_change_shows_the_rewind(lock, async |session, guard| {
+        guard.unlock().await?;
+        session.group("fleet").join("here").await
+    })
+    .await
+}
+
+/// Otherwise clients would find a service that has stopped, for as long as the session lives.
+#[tokio::test]
+async fn a_withdrawn_registration_shows_the_rewind() -> TestResult {
+    an_undone_change_shows_the_rewind(register, async |_, entry| entry.withdraw().await).await
+}
+
+#[tokio::test]
+async fn an_old_value_of_a_registration_shows_the_rewind() -> TestResult {
+    an_undone_change_shows_the_rewind(register, async |_, entry| entry.update("new").await.map(|()| entry)).await
+}
+
+#[tokio::test]
+async fn an_old_value_of_a_leader_shows_the_rewind() -> TestResult {
+    let lead = async |session: &Session| session.election("undone").campaign("old").await;
+    an_undone_change_shows_the_rewind(lead, async |_, term| term.proclaim("new").await.map(|()| term)).await
+}
+
+/// A session remembers its changes of 256 keys. Then it rewrites its fence key, which stands for them all.
+#[tokio::test(start_paused = true)]
+async fn a_rewind_is_noticed_after_many_other_withdrawals() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (session, mut client) = (etcd.session(Duration::from_secs(10)).await?, etcd.client().await?);
+    let (held, entry) = (session.mutex("held").lock().await?, register(&session).await?);
+    let snapshot = etcd.revision();
+    entry.withdraw().await?;
+    for n in 0..600 {
+        session.register(n.to_string(), "").await?.withdraw().await?;
+    }
+    assert_eq!(client.get(format!("~session/{:x}", held.lease()), None).await?.kvs()[0].version(), 3);
+    etcd.disconnect(&session);
+    etcd.rewind(snapshot);
+    put(&mut client, 1300).await?;
+    etcd.reconnect(&session);
+    assert_eq!(soon("the hold is lost", held.lost()).await, Loss::Rewound);
+    Ok(())
+}
+
+/// After a lost reply, a withdrawal rewrites the fence key. With its old revision, that key would stop no late write.
+#[tokio::test(start_paused = true)]
+async fn a_withdrawal_whose_fence_does_not_advance_shows_the_rewind() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(10)).await?;
+    let held = session.mutex("held").lock().await?;
+    let (first, second) = (session.register("first", "").await?, session.register("second", "").await?);
+    for entry in [&first, &second] {
+        etcd.lose_next_reply();
+        entry.update("new").await?;
+    }
+    first.withdraw().await?;
+    etcd.rewind(etcd.revision() - 1);
+    second.withdraw().await?;
+    assert!(!held.is_valid());
+    assert_eq!(held.lost().await, Loss::Rewound);
+    Ok(())
 }
 
 /// After a restart, the session looks for keys on its lease that it does not use. If the lease ends meanwhile, all its
