@@ -14,4 +14,5 @@ mod outage;
 mod rewinds;
 mod rewound;
 mod slow;
+mod storms;
 mod too_large;
