@@ -5,6 +5,7 @@
 //! 2. If a future is dropped while its request is on its way, the outcome is unknown. The next write finds it out.
 
 use std::mem::replace;
+use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 
@@ -75,7 +76,7 @@ impl KeyWriter {
     }
 
     /// Writes `value` on `lease`. Retries after errors that can pass, as long as the lease lives.
-    pub(crate) async fn write(&mut self, core: &Core, lease: &Lease, value: &[u8]) -> Result<(), Unwritten> {
+    pub(crate) async fn write(&mut self, core: &Arc<Core>, lease: &Arc<Lease>, value: &[u8]) -> Result<(), Unwritten> {
         if self.leases[0] != lease.id {
             self.leases = [lease.id, self.leases[0]];
         }
@@ -92,7 +93,7 @@ impl KeyWriter {
             match written {
                 Ok(Ok(true)) => {
                     if self.modified != self.created {
-                        core.remember_change(lease, &self.key, self.modified).await;
+                        core.remember_change(lease, &self.key, self.modified);
                     }
                     return Ok(());
                 }
@@ -188,7 +189,7 @@ impl KeyWriter {
     /// Deletes the key, unless somebody else has written it since. Completes once etcd has confirmed, or the key's
     /// lease is gone. Returns whether no write that is still on its way can create the key again: to prevent that needs
     /// space, and a permission. If not, call this again later. Returns an error if etcd refuses for one TTL.
-    pub(crate) async fn delete(&mut self, core: &Core, lease: &Lease) -> Result<bool, Error> {
+    pub(crate) async fn delete(&mut self, core: &Arc<Core>, lease: &Arc<Lease>) -> Result<bool, Error> {
         if self.created == 0 && !self.unsure && !self.may_exist {
             return Ok(true);
         }
@@ -221,14 +222,15 @@ impl KeyWriter {
                             at => lease.learn_fence(at),
                         }
                     }
-                    if reply.succeeded() {
-                        core.remember_change(lease, &self.key, at).await;
-                    }
+
                     // If the write that moves the key was not applied, it is still on the earlier lease.
                     if by_lease && !reply.succeeded() && earlier != 0 && on != earlier {
                         on = earlier;
                         continue;
                     }
+                    // If the condition failed, the key was changed at an unknown time after the last write.
+                    let changed = if reply.succeeded() { at } else { at.min(self.modified + 1) };
+                    core.remember_change(lease, &self.key, changed);
                     return Ok(!self.unsure || may_fence);
                 }
                 Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {

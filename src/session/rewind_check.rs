@@ -15,16 +15,20 @@ use etcd_client::{Error, LeaseTimeToLiveOptions};
 const CHANGES: usize = 256;
 
 impl Core {
-    /// Remembers that the session has updated or deleted `key` at the revision `at`.
-    pub(super) async fn remember_change(&self, lease: &Lease, key: &str, at: Revision) {
-        let is_full = {
-            let mut changes = lease.changes();
-            changes.insert(key.as_bytes().into(), at).is_none() && changes.len().is_multiple_of(CHANGES)
-        };
-        // A snapshot that lacks one of these changes also lacks the new fence.
-        if is_full && let Ok(fence) = self.rewrite_fence(lease).await {
-            lease.learn_fence(fence);
-            lease.changes().retain(|_, at| *at > fence);
+    /// Remembers that `key` no longer has any state from before the revision `at`.
+    pub(super) fn remember_change(self: &Arc<Self>, lease: &Arc<Lease>, key: &str, at: Revision) {
+        let mut changes = lease.changes();
+        let known = changes.get(key.as_bytes()).copied();
+        changes.insert(key.as_bytes().into(), at.max(known.unwrap_or(0)));
+        if known.is_none() && changes.len().is_multiple_of(CHANGES) {
+            let (core, lease) = (self.clone(), lease.clone());
+            // A snapshot that lacks one of these changes also lacks the new fence.
+            self.spawn(async move {
+                if let Ok(fence) = core.rewrite_fence(&lease).await {
+                    lease.learn_fence(fence);
+                    lease.changes().retain(|_, at| *at > fence);
+                }
+            });
         }
     }
 

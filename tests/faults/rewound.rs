@@ -172,6 +172,15 @@ async fn a_withdrawn_registration_shows_the_rewind() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_withdrawal_that_found_another_owner_shows_the_rewind() -> TestResult {
+    an_undone_change_shows_the_rewind(register, async |session, entry| {
+        session.client().put(entry.key(), "by an operator", None).await?;
+        entry.withdraw().await
+    })
+    .await
+}
+
+#[tokio::test]
 async fn an_old_value_of_a_registration_shows_the_rewind() -> TestResult {
     an_undone_change_shows_the_rewind(register, async |_, entry| entry.update("new").await.map(|()| entry)).await
 }
