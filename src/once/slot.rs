@@ -70,10 +70,18 @@ impl Slot {
     pub(super) async fn write(&self, key: &str) -> Result<()> {
         // Others may have seen the record of a success. Work that counts from its start has not begun yet.
         let seen = (self.counts == Counts::FromSuccess).then_some(key);
-        let record = PendingRecord { guard: &self.guard, lease: random_id(), seen };
+        let mut record = PendingRecord { guard: &self.guard, lease: random_id(), seen };
         let written = self.guard.run(async {
-            self.grant(record.lease).await?;
-            self.put(key, record.lease).await
+            loop {
+                self.grant(record.lease).await?;
+                match self.put(key, record.lease).await {
+                    // The lease of the record has expired during an outage.
+                    Err(Error::Etcd { code: code::NOT_FOUND, message, .. }) if message.contains("lease") => {
+                        record.lease = random_id()
+                    }
+                    written => break written,
+                }
+            }
         });
         written.await.unwrap_or_else(|loss| Err(loss.into()))?;
         std::mem::forget(record);

@@ -209,3 +209,22 @@ async fn a_record_goes_after_its_time() -> TestResult {
     })
     .await
 }
+
+/// The lease of the record is granted, and expires before the record is written.
+#[tokio::test(start_paused = true)]
+async fn a_run_is_recorded_after_an_outage_that_is_longer_than_its_record_is_kept() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(60)).await?;
+    let once = session.once("job").keep(Duration::from_secs(2));
+    let slot = once.claim("today").await?.ok_or("it has not run")?;
+    etcd.latency(Duration::from_millis(100));
+    let outage = async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        etcd.disconnect(&session);
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        etcd.reconnect(&session);
+    };
+    tokio::join!(slot.done(), outage).0?;
+    assert!(once.claim("today").await?.is_none());
+    Ok(())
+}
