@@ -1,4 +1,4 @@
-//! The only difference between the kinds of lock: which older keys a key has to wait for.
+//! The main difference between the kinds of lock: which older keys a key has to wait for.
 //!
 //! > A place holds when the weights of all older keys that it waits for, and its own, come to `permits` at most.
 
