@@ -4,7 +4,8 @@
 //! 1. Valid holds exclude each other, and no waiter fails.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
-//! 4. Open sessions that do nothing have one lease, one key and one watch each. Closed sessions leave nothing.
+//! 4. Open sessions that do nothing have only their lease, their fence key and its watch.
+//!    Closed sessions leave nothing.
 //!
 //! `TENURE_STORMS` says how many seeds run, from `TENURE_FROM` on. A seed repeats its faults, but not the ids of leases
 //! or the choices of `select!`. So a failure can need several tries. A single seed prints its log.
@@ -13,9 +14,11 @@ mod jobs;
 mod ledger;
 mod services;
 
+use std::cell::Cell;
 use std::fmt::{self, Debug};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+use std::{panic, thread};
 
 use fastrand::Rng;
 use tenure::Session;
@@ -27,8 +30,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing_subscriber::fmt::format::Writer;
 
 use self::jobs::{JOBS, work};
-use self::ledger::{Ledger, Weather};
-use self::services::{SERVICES, serve};
+use self::ledger::{Ledger, UNAVAILABLE, Weather};
+use self::services::{SERVICES, check_losses, serve};
 
 const SESSIONS: usize = 3;
 
@@ -45,10 +48,19 @@ fn sessions_recover_from_every_storm() {
             .with_timer(virtual_time as fn(&mut Writer<'_>) -> _)
             .init();
     }
+    // tokio would swallow the panic of a session's task.
+    thread_local!(static HAS_PANICKED: Cell<bool> = const { Cell::new(false) });
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        HAS_PANICKED.set(true);
+        print(info);
+    }));
     let fails = |&seed: &u64| {
-        let run =
-            move || Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(run(seed));
-        std::thread::Builder::new().name(format!("seed {seed}")).spawn(run).unwrap().join().is_err()
+        let run = move || {
+            Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(run(seed));
+            HAS_PANICKED.get()
+        };
+        thread::Builder::new().name(format!("seed {seed}")).spawn(run).unwrap().join().unwrap_or(true)
     };
     let failed: Vec<_> = (from..from + seeds).filter(fails).collect();
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
@@ -72,6 +84,7 @@ async fn run(seed: u64) {
         let builder = Session::builder(etcd.client().await.unwrap()).identity(identity.to_string());
         let session = builder.ttl(Duration::from_secs(rng.u64(2..=10))).open().await.unwrap();
         services.spawn(serve(service, session.clone(), ledger.clone()));
+        services.spawn(check_losses(session.clone(), ledger.clone()));
         sessions.push(session);
     }
     becomes(service, true, async || service.works(&client, &ledger).await).await;
@@ -127,7 +140,7 @@ async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, weather: We
             (0..rng.u8(..40)).map(write).collect::<JoinSet<_>>().join_all().await;
         }
         (3, _) => (0..rng.u8(1..4)).for_each(|_| etcd.lose_next_reply()),
-        (4, _) => (0..rng.u8(1..4)).for_each(|_| etcd.fail_next(14, "etcdserver: no leader")),
+        (4, _) => (0..rng.u8(1..4)).for_each(|_| etcd.fail_next(UNAVAILABLE, "etcdserver: no leader")),
         (5, _) => {
             etcd.freeze();
             sleep(length).await;

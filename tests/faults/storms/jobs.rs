@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tenure::etcd_client::Txn;
-use tenure::{Error, Guard, Session};
+use tenure::{Error, Guard, MultiGuard, Session};
 use tokio::time::{sleep, timeout};
 
 use super::a_while;
@@ -71,8 +71,7 @@ impl Worker {
             }
             Job::Several => {
                 let guards = session.lock_all(["another", "lock"]).await.unwrap();
-                self.pause().await;
-                return ledger.excuse(guards.unlock().await);
+                return ledger.excuse(self.hold(Last(guards), ALL).await?.0.unlock().await);
             }
             Job::Number => {
                 let number = session.numbers("numbers", 2).take().await.unwrap();
@@ -106,9 +105,8 @@ impl Worker {
         let term = self.hold(term, ALL).await?;
         self.ledger.excuse(term.proclaim("2").await)?;
         match term.transfer_to(self.rng.u8(..3).to_string()).await {
-            Err(error @ Error::Lost(_)) => self.ledger.excuse(Err(error)),
-            Err(_) => None,
-            Ok(()) => Some(()),
+            Err(Error::NotACandidate { .. }) => None,
+            result => self.ledger.excuse(result),
         }
     }
 
@@ -127,5 +125,16 @@ impl Worker {
 
     async fn pause(&mut self) {
         sleep(a_while(&mut self.rng)).await;
+    }
+}
+
+/// Several locks, of which the ledger sees the last.
+struct Last(MultiGuard);
+
+impl Deref for Last {
+    type Target = Guard;
+
+    fn deref(&self) -> &Guard {
+        self.0.guards().last().unwrap()
     }
 }

@@ -10,6 +10,8 @@ use tokio_util::sync::CancellationToken;
 /// The share of an exclusive hold.
 pub(super) const ALL: u32 = 100;
 
+pub(super) const UNAVAILABLE: i32 = 14;
+
 /// What can go wrong. Every weather has outages.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Weather {
@@ -56,7 +58,7 @@ impl Ledger {
     #[track_caller]
     pub(super) fn excuse<T>(&self, result: tenure::Result<T>) -> Option<T> {
         let is_just = match &result {
-            Ok(_) | Err(Error::Unknown | Error::Etcd { .. } | Error::Lost(Loss::Expired)) => true,
+            Ok(_) | Err(Error::Unknown | Error::Etcd { code: UNAVAILABLE, .. } | Error::Lost(Loss::Expired)) => true,
             // A registration can come back on a former lease, until that expires.
             Err(Error::Lost(Loss::Rewound) | Error::KeyTaken { .. }) => self.weather == Weather::Rewinds,
             Err(Error::Lost(Loss::Deleted | Loss::Revoked)) => self.weather != Weather::Outages,

@@ -1,10 +1,11 @@
 //! What every session runs from the start of a storm to its end.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::etcd_client::Client;
-use tenure::{Observation, Session};
+use tenure::{Health, Observation, Session};
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
@@ -60,6 +61,15 @@ pub(super) async fn serve(service: Service, session: Session, ledger: Arc<Ledger
     }
 }
 
+pub(super) async fn check_losses(session: Session, ledger: Arc<Ledger>) {
+    let mut health = session.health();
+    while ledger.shutdown.run_until_cancelled(health.changed()).await.is_some() {
+        if let Health::Lost(loss) = *health.borrow() {
+            ledger.excuse::<()>(Err(loss.into()));
+        }
+    }
+}
+
 async fn observe(mut stream: impl Stream<Item = Vec<String>> + Unpin, identity: &str, ledger: &Ledger) {
     while let Some(seen) = ledger.shutdown.run_until_cancelled(stream.next()).await {
         let mut keys = seen.expect("the session is open");
@@ -75,11 +85,12 @@ impl Service {
         found.retain(|kv| kv.key_str().unwrap().contains(NAME) && kv.value() != b"outdated");
         let keys: Vec<_> = found.iter().map(|kv| kv.key_str().unwrap().to_owned()).collect();
         let held: Vec<_> = ledger.valid().iter().map(|(hold, _)| hold.key().to_owned()).collect();
+        let names: HashSet<_> = ledger.valid().iter().map(|(hold, _)| hold.name().to_owned()).collect();
         let all_see = |keys| ledger.seen.lock().unwrap().values().filter(|seen| *seen == keys).count() == SESSIONS;
         held.iter().all(|key| keys.contains(key))
             && match self {
                 Self::Leader => held.len() == 1 && all_see(&held),
-                Self::Partitions => held.len() == 4,
+                Self::Partitions => held.len() == 4 && names.len() == 4,
                 Self::Group => keys.len() == SESSIONS && all_see(&keys),
                 Self::Registration => keys.len() == SESSIONS,
             }
