@@ -219,6 +219,11 @@ impl Error {
         matches!(self, Self::Etcd { code, message, .. } if status::meaning(*code, message) == Verdict::Never)
     }
 
+    /// Returns whether etcd does not know the lease that a request has named.
+    pub(crate) fn lacks_lease(&self) -> bool {
+        matches!(self, Self::Etcd { code, message, .. } if status::meaning(*code, message) == Verdict::NoLease)
+    }
+
     /// The same refusal, for another caller.
     pub(crate) fn again(&self) -> Self {
         let Self::Etcd { code, message, .. } = self else { return Self::Unknown };

@@ -71,13 +71,15 @@ impl Slot {
         // Others may have seen the record of a success. Work that counts from its start has not begun yet.
         let seen = (self.counts == Counts::FromSuccess).then_some(key);
         let mut record = PendingRecord { guard: &self.guard, lease: random_id(), seen };
+        let core = self.guard.session().core();
         let written = self.guard.run(async {
+            let mut keep = self.keep;
             loop {
-                self.grant(record.lease).await?;
+                self.grant(record.lease, keep).await?;
                 match self.put(key, record.lease).await {
-                    // The lease of the record has expired during an outage.
-                    Err(Error::Etcd { code: code::NOT_FOUND, message, .. }) if message.contains("lease") => {
-                        record.lease = random_id()
+                    // The lease of the record has expired during an outage, or is too short for a slow etcd.
+                    Err(error) if error.lacks_lease() => {
+                        (record.lease, keep) = (random_id(), keep.saturating_add(core.call_limit))
                     }
                     written => break written,
                 }
@@ -88,9 +90,9 @@ impl Slot {
         Ok(())
     }
 
-    async fn grant(&self, lease: i64) -> Result<()> {
+    async fn grant(&self, lease: i64, keep: Duration) -> Result<()> {
         let core = self.guard.session().core();
-        let ttl = self.keep.as_secs().clamp(1, MAX_TTL).cast_signed();
+        let ttl = keep.as_secs().clamp(1, MAX_TTL).cast_signed();
         let mut client = self.guard.session().client().lease_client();
         let mut delays = retry::delays();
         loop {

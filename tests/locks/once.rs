@@ -228,3 +228,29 @@ async fn a_run_is_recorded_after_an_outage_that_is_longer_than_its_record_is_kep
     assert!(once.claim("today").await?.is_none());
     Ok(())
 }
+
+/// A lease of 2 s expires before the next request arrives.
+#[tokio::test(start_paused = true)]
+async fn a_run_is_recorded_though_etcd_is_slower_than_its_record_is_kept() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(60)).await?;
+    let slot = session.once("job").keep(Duration::from_secs(2)).claim("today").await?.ok_or("it has not run")?;
+    etcd.latency(Duration::from_millis(1500));
+    Ok(tokio::time::timeout(Duration::from_secs(60), slot.done()).await??)
+}
+
+/// `grpc-proxy` passes the error on without its code.
+#[tokio::test(start_paused = true)]
+async fn a_run_is_recorded_though_a_proxy_says_that_the_lease_of_its_record_is_gone() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let once = etcd.session(Duration::from_secs(60)).await?.once("job");
+    let slot = once.claim("today").await?.ok_or("it has not run")?;
+    etcd.latency(Duration::from_millis(100));
+    let after_the_grant = async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        etcd.fail_next(2, "etcdserver: requested lease not found");
+    };
+    tokio::join!(slot.done(), after_the_grant).0?;
+    assert!(once.claim("today").await?.is_none());
+    Ok(())
+}
