@@ -161,6 +161,10 @@ impl Core {
     }
 
     pub(super) fn set_health(&self, health: Health) {
+        // A write has to wait for every borrow, and users may keep theirs for long.
+        if *self.health.borrow() == health {
+            return;
+        }
         let mut last = health;
         self.health.send_if_modified(|current| {
             last = replace(current, health);

@@ -97,6 +97,9 @@ impl Session {
 
     /// Returns a channel that always has the present state of the lease.
     ///
+    /// Copy the value, and do not keep its borrow across an `await`: the session cannot report a change meanwhile, and
+    /// its renewals wait for that.
+    ///
     /// `cargo run --example ready` and `cargo run --example service` use it for a readiness probe.
     #[must_use]
     pub fn health(&self) -> channel::Receiver<Health> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::common::log::Log;
 use crate::common::proxy::Mode;
 use crate::common::{Detour, TestResult, World, equals, on_etcd, soon, until};
+use tenure::testing::FakeEtcd;
 use tenure::{Health, Session, SessionBuilder};
 use tokio_util::sync::CancellationToken;
 
@@ -107,5 +108,17 @@ async fn the_warning_names_the_endpoint_the_cause_and_what_follows() -> TestResu
     let logged = String::from_utf8(log.0.lock().unwrap().clone())?;
     let cause = format!("renewals are failing: etcd at {}: connection refused; ", etcd.endpoints()[0]);
     assert!(logged.contains(&cause) && logged.contains("all locks and leaderships are lost in"), "{logged}");
+    Ok(())
+}
+
+/// `if let Health::Safe = *health.borrow() { work().await }` keeps the channel locked during the work.
+#[tokio::test(start_paused = true)]
+async fn a_borrow_of_the_health_does_not_stop_the_renewals() -> TestResult {
+    let session = FakeEtcd::new().session(TTL).await?;
+    let (guard, health) = (session.mutex("name").lock().await?, session.health());
+    if let Health::Safe = *health.borrow() {
+        tokio::time::sleep(2 * TTL).await;
+    }
+    assert!(guard.is_valid());
     Ok(())
 }
