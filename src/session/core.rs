@@ -190,16 +190,18 @@ impl Core {
     /// Ends the session. From now on, calls return [`Error::Closed`].
     pub(super) fn finish(self: &Arc<Self>) {
         self.closing.cancel();
+        let mut ended = None;
         self.phase.send_modify(|phase| {
             let last = match phase {
                 Phase::Leased(lease) => {
-                    lease.end(Loss::Closed);
+                    ended.insert(lease.clone()).mark(Loss::Closed);
                     lease.id
                 }
                 Phase::Between { last, .. } | Phase::Closing { last } | Phase::Closed { last } => *last,
             };
             *phase = Phase::Closed { last };
         });
+        ended.inspect(|lease| lease.wake());
         self.check_lease();
         self.set_health(Health::Lost(Loss::Closed));
     }

@@ -2,7 +2,6 @@
 //!
 //! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
-//!    Only the end of a lease wakes its waiters at once, wherever it is noticed.
 //! 3. One task sweeps for all places, and sleeps while there is nothing to sweep.
 
 use std::mem::{replace, take};
@@ -139,6 +138,7 @@ impl Core {
         if wakes {
             self.driver.wake.notify_one();
         }
+        ended.inspect(|places| places.lease.wake());
         self.finish_report(later);
         reported
     }
@@ -182,7 +182,7 @@ impl Core {
                 }
             }
             Output::EndLease(loss) => {
-                places.lease.end(loss);
+                places.lease.mark(loss);
                 later.loss = Some((places.lease.clone(), loss));
             }
         }
@@ -211,7 +211,7 @@ impl Core {
     fn driver_state(&self) -> MutexGuard<'_, DriverState> {
         self.driver.state.lock().unwrap_or_else(|poisoned| {
             self.closing.cancel();
-            poisoned.get_ref().places.iter().for_each(|places| places.lease.end(Loss::Closed));
+            poisoned.get_ref().places.iter().for_each(|places| places.lease.mark(Loss::Closed));
             poisoned.into_inner()
         })
     }

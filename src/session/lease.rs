@@ -103,12 +103,14 @@ impl Lease {
     }
 
     /// Returns why the lease ended, according to etcd, to its history or to the clock.
+    ///
+    /// This wakes nobody, so it may be called under a mutex. The task of the renewals notices the same, and wakes all.
     pub(crate) fn loss(&self) -> Option<Loss> {
         if self.loss.get().is_none() {
             if self.epoch.is_over() {
-                self.end(Loss::Rewound);
+                self.mark(Loss::Rewound);
             } else if Moment::now() >= renewal_times::deadline(self.sent(), self.ttl) {
-                self.end(if self.refused.load(Ordering::Acquire) { Loss::Refused } else { Loss::Expired });
+                self.mark(if self.refused.load(Ordering::Acquire) { Loss::Refused } else { Loss::Expired });
             }
         }
         self.loss.get().copied()
@@ -122,9 +124,18 @@ impl Lease {
         self.loss().or(renewed.then_some(Loss::Deleted))
     }
 
-    /// Ends the lease. The first reason counts.
-    pub(crate) fn end(&self, loss: Loss) {
+    /// Marks the lease as lost, and wakes nobody. The first reason counts.
+    pub(super) fn mark(&self, loss: Loss) {
         let _ = self.loss.set(loss);
+    }
+
+    pub(crate) fn end(&self, loss: Loss) {
+        self.mark(loss);
+        self.wake();
+    }
+
+    /// Wakes all who wait for the end of a lease that is marked as lost.
+    pub(super) fn wake(&self) {
         self.over.cancel();
     }
 

@@ -4,6 +4,7 @@
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tracing_subscriber::filter::{Targets, filter_fn};
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-use super::core::Phase;
+use super::core::{Core, Phase};
 use super::watch::{Scope, Watcher};
 use super::{Health, Session};
 use crate::connect_options;
@@ -164,4 +165,26 @@ async fn events_of_more_than_four_megabytes_do_not_break_the_watch_stream() {
     let changes = Arc::new(Changes(Notify::new()));
     session.core().watches.watch(&Key::from(*b"large/"), Scope::Prefix, Some(1), changes.clone());
     timeout(LIMIT, changes.0.notified()).await.expect("the events arrive");
+}
+
+/// A waker is the user's code, and may call the session.
+#[tokio::test]
+async fn the_end_of_a_lease_wakes_nobody_under_a_lock() {
+    struct Calls(Session, AtomicBool);
+    impl Wake for Calls {
+        fn wake(self: Arc<Self>) {
+            assert!(self.0.core().driver.state.try_lock().is_ok());
+            self.1.store(self.0.lease_id() != 0, Ordering::Relaxed);
+        }
+    }
+    let etcd = Etcd::start().await.expect("it starts");
+    for end in [Core::check_lease, Core::finish] {
+        let session = etcd.session(LONG).await.expect("it opens");
+        let guard = session.mutex("name").lock().await.expect("it is free");
+        let (calls, mut over) = (Arc::new(Calls(session.clone(), false.into())), pin!(guard.held_lease().over()));
+        assert!(over.as_mut().poll(&mut Context::from_waker(&calls.clone().into())).is_pending());
+        guard.held_lease().disown();
+        end(session.core());
+        assert!(calls.1.load(Ordering::Relaxed));
+    }
 }
