@@ -206,7 +206,7 @@ impl Core {
         self.set_health(Health::Lost(Loss::Closed));
     }
 
-    /// Rewrites a fence key that is missing: every put that was made before is void from then on.
+    /// Rewrites the fence key: every put that was made before is void from then on.
     pub(crate) async fn rewrite_fence(&self, lease: &Lease) -> Result<Revision, Option<etcd_client::Error>> {
         self.call(self.put_fence_key(self.kv.clone(), lease.id)).await
     }

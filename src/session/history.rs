@@ -31,8 +31,7 @@
 //! If a session has neither written nor read since the snapshot, everything that it knows is still true, and it
 //! continues.
 //!
-//! One rewind can stay unnoticed: its revisions are higher, only the fence key shows it, and a repeated request rewrites
-//! that key before the check reads it.
+//! A rewind to higher revisions can stay unnoticed if the session rewrites its fence key before the check reads it.
 //!
 //! A place in a queue does not rely on the proof: after every break of the watch stream it reads its own key and its
 //! predecessors again before it may hold.

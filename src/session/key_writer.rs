@@ -98,7 +98,12 @@ impl KeyWriter {
                     return Ok(());
                 }
                 Ok(Ok(false)) => {}
-                Ok(Err(unwritten)) => return Err(unwritten),
+                Ok(Err(unwritten)) => {
+                    if let Unwritten::Taken(other) = &unwritten {
+                        core.remember_change(lease, &self.key, other.mod_revision());
+                    }
+                    return Err(unwritten);
+                }
                 Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {
                     Verdict::Unknown => {}
                     passing => {
@@ -160,10 +165,7 @@ impl KeyWriter {
             }
             return Ok(Ok(true));
         }
-        let mut found = reply.op_responses().into_iter().map(|op| match op {
-            TxnOpResponse::Get(mut get) => get.take_kvs().pop(),
-            _ => None,
-        });
+        let mut found = found(reply);
         let (own, fence) = (found.next().flatten(), found.next().flatten());
         match fence {
             Some(fence) => lease.learn_fence(fence.mod_revision()),
@@ -210,7 +212,9 @@ impl KeyWriter {
             });
             let delete = TxnOp::delete(self.key.as_str(), None);
             let ops: Vec<_> = fence.clone().into_iter().chain([delete]).collect();
-            let txn = Txn::new().when([stands]).and_then(ops).or_else(fence.into_iter().collect::<Vec<_>>());
+            let find = TxnOp::get(self.key.as_str(), Some(GetOptions::new().with_keys_only()));
+            let otherwise: Vec<_> = [find].into_iter().chain(fence).collect();
+            let txn = Txn::new().when([stands]).and_then(ops).or_else(otherwise);
             let (mut kv, known) = (core.kv.clone(), lease.fence());
             match core.call(kv.txn(txn)).await {
                 Ok(reply) => {
@@ -228,9 +232,8 @@ impl KeyWriter {
                         on = earlier;
                         continue;
                     }
-                    // If the condition failed, the key was changed at an unknown time after the last write.
-                    let changed = if reply.succeeded() { at } else { at.min(self.modified + 1) };
-                    core.remember_change(lease, &self.key, changed);
+                    let other = found(&reply).next().flatten();
+                    core.remember_change(lease, &self.key, other.map_or(at, |other| other.mod_revision()));
                     return Ok(!self.unsure || may_fence);
                 }
                 Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {
@@ -245,4 +248,12 @@ impl KeyWriter {
             sleep(delays.next()).await;
         }
     }
+}
+
+/// Returns for each operation of a transaction the key that it has read.
+fn found(reply: &TxnResponse) -> impl Iterator<Item = Option<KeyValue>> {
+    reply.op_responses().into_iter().map(|op| match op {
+        TxnOpResponse::Get(mut get) => get.take_kvs().pop(),
+        _ => None,
+    })
 }

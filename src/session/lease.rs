@@ -154,7 +154,7 @@ impl Lease {
         self.epoch.over().await;
     }
 
-    /// When the session last updated or withdrew each key. An older state of such a key proves a rewind.
+    /// For each key that was updated or withdrawn, a revision that it has reached. An older state proves a rewind.
     pub(super) fn changes(&self) -> MutexGuard<'_, HashMap<Key, Revision>> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -24,9 +24,12 @@ impl Core {
             let (core, lease) = (self.clone(), lease.clone());
             // A snapshot that lacks one of these changes also lacks the new fence.
             self.spawn(async move {
-                if let Ok(fence) = core.rewrite_fence(&lease).await {
-                    lease.learn_fence(fence);
-                    lease.changes().retain(|_, at| *at > fence);
+                tokio::select! {
+                    rewritten = core.rewrite_fence(&lease) => if let Ok(fence) = rewritten {
+                        lease.learn_fence(fence);
+                        lease.changes().retain(|_, at| *at > fence);
+                    },
+                    () = lease.over() => {}
                 }
             });
         }

@@ -8,7 +8,8 @@ use crate::common::rewind::{Cluster, Snapshot, wipe};
 use crate::common::{TestResult, World, on_etcd, soon, until};
 use tenure::etcd_client::Client;
 use tenure::testing::FakeEtcd;
-use tenure::{Guard, Health, Loss, Observation, Observations, Registration, Session};
+use tenure::{Error, Guard, Health, Loss, Observation, Observations, Registration, Session};
+use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt;
 
 /// Writes that have nothing to do with the crate.
@@ -181,6 +182,16 @@ async fn a_withdrawal_that_found_another_owner_shows_the_rewind() -> TestResult 
 }
 
 #[tokio::test]
+async fn an_update_that_found_another_owner_shows_the_rewind() -> TestResult {
+    an_undone_change_shows_the_rewind(register, async |session, entry| {
+        session.client().put(entry.key(), "by an operator", None).await?;
+        assert!(matches!(entry.update("new").await, Err(Error::KeyTaken { .. })));
+        entry.withdraw().await
+    })
+    .await
+}
+
+#[tokio::test]
 async fn an_old_value_of_a_registration_shows_the_rewind() -> TestResult {
     an_undone_change_shows_the_rewind(register, async |_, entry| entry.update("new").await.map(|()| entry)).await
 }
@@ -230,6 +241,35 @@ async fn a_withdrawal_whose_fence_does_not_advance_shows_the_rewind() -> TestRes
     Ok(())
 }
 
+/// A withdrawal knows its key only from the former history, and finds that of a newer registration.
+#[tokio::test(start_paused = true)]
+async fn a_late_withdrawal_after_a_rewind_shows_no_second_one() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (session, mut client) = (etcd.session(Duration::from_secs(10)).await?, etcd.client().await?);
+    put(&mut client, 100).await?;
+    let (first, before) = (register(&session).await?, session.lease_id());
+    etcd.latency(Duration::from_millis(4));
+    etcd.rewind(1);
+    session.health().wait_for(|health| health.is_safe() && session.lease_id() != before).await?;
+    // Its write under the new lease is on its way, and fails.
+    sleep(Duration::from_millis(3)).await;
+    (0..2).for_each(|_| etcd.fail_next(14, "etcdserver: no leader"));
+    sleep(Duration::from_millis(3)).await;
+    etcd.latency(Duration::from_secs(1));
+    let overtake = async {
+        sleep(Duration::from_millis(1)).await;
+        etcd.latency(Duration::ZERO);
+        let second = register(&session).await?;
+        put(&mut client, 1).await.map(|()| second)
+    };
+    let (withdrawn, second) = tokio::join!(first.withdraw(), overtake);
+    let (_second, held) = (withdrawn.map(|()| second)??, session.mutex("held").lock().await?);
+
+    etcd.restart();
+    assert!(timeout(Duration::from_secs(10), held.lost()).await.is_err());
+    Ok(())
+}
+
 /// After a restart, the session looks for keys on its lease that it does not use. If the lease ends meanwhile, all its
 /// keys are unused, and etcd still has them.
 #[tokio::test(start_paused = true)]
@@ -240,12 +280,12 @@ async fn a_restart_at_the_deadline_is_no_rewind() -> TestResult {
         let session = etcd.session(ttl).await?;
         let _before = session.mutex("before").lock().await?;
         etcd.kill();
-        tokio::time::sleep(session.deadline().remaining() - Duration::from_millis(seed * 4)).await;
+        sleep(session.deadline().remaining() - Duration::from_millis(seed * 4)).await;
         etcd.jitter(Duration::from_millis(400), seed);
         etcd.restart();
         let mut health = session.health();
         let rewound = health.wait_for(|health| matches!(health, Health::Lost(Loss::Rewound)));
-        assert!(tokio::time::timeout(ttl, rewound).await.is_err(), "{seed}");
+        assert!(timeout(ttl, rewound).await.is_err(), "{seed}");
     }
     Ok(())
 }
