@@ -105,7 +105,7 @@ impl Worker {
         let term = self.hold(term, ALL).await?;
         self.ledger.excuse(term.proclaim("2").await)?;
         match term.transfer_to(self.rng.u8(..3).to_string()).await {
-            Err(Error::NotACandidate { .. }) => None,
+            Err(Error::NotACandidate { .. } | Error::CannotBeAsked { .. }) => None,
             result => self.ledger.excuse(result),
         }
     }
