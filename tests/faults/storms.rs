@@ -1,5 +1,5 @@
 //! Whole sessions under random faults, in virtual time. The simulator runs only engines. This also runs what surrounds
-//! them: renewals, new leases, the watch stream, the checks of the history, and the services on top.
+//! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
 //! 1. Valid holds exclude each other, and no waiter fails.
 //! 2. A hold is lost only for a reason that the storm can cause.
@@ -21,9 +21,9 @@ use std::time::Duration;
 use std::{panic, thread};
 
 use fastrand::Rng;
-use tenure::Session;
 use tenure::etcd_client::{Client, GetOptions, KeyValue};
 use tenure::testing::FakeEtcd;
+use tenure::{Direct, Session};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -57,7 +57,7 @@ fn sessions_recover_from_every_storm() {
     }));
     let fails = |&seed: &u64| {
         let run = move || {
-            Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(run(seed));
+            Builder::new_current_thread().enable_all().start_paused(true).build().unwrap().block_on(run(seed));
             HAS_PANICKED.get()
         };
         thread::Builder::new().name(format!("seed {seed}")).spawn(run).unwrap().join().unwrap_or(true)
@@ -82,6 +82,8 @@ async fn run(seed: u64) {
     let (mut sessions, mut workers, mut services) = (Vec::new(), JoinSet::new(), JoinSet::new());
     for identity in 0..SESSIONS {
         let builder = Session::builder(etcd.client().await.unwrap()).identity(identity.to_string());
+        // A datagram on loopback arrives before the virtual time goes on.
+        let builder = if rng.bool() { builder.direct(Direct::bind("127.0.0.1:0")) } else { builder };
         let session = builder.ttl(Duration::from_secs(rng.u64(2..=10))).open().await.unwrap();
         services.spawn(serve(service, session.clone(), ledger.clone()));
         services.spawn(check_losses(session.clone(), ledger.clone()));
