@@ -207,7 +207,7 @@ impl Core {
         Places { lease: lease.clone(), engine, views, questions, given_up }
     }
 
-    /// After a panic under the mutex, the engine cannot be trusted, and the session ends.
+    /// After a panic under the mutex, the engine cannot be trusted, and the session ends. Only this wakes under the mutex.
     fn driver_state(&self) -> MutexGuard<'_, DriverState> {
         self.driver.state.lock().unwrap_or_else(|poisoned| {
             self.closing.cancel();

@@ -97,8 +97,8 @@ impl Session {
 
     /// Returns a channel that always has the present state of the lease.
     ///
-    /// Copy the value, and do not keep its borrow across an `await`: the session cannot report a change meanwhile, and
-    /// its renewals wait for that.
+    /// Copy the value, and do not keep its borrow across an `await`: if the health changes meanwhile, the session blocks
+    /// a thread until the borrow ends. That stops the renewals, and can deadlock.
     ///
     /// `cargo run --example ready` and `cargo run --example service` use it for a readiness probe.
     #[must_use]

@@ -154,7 +154,8 @@ impl Lease {
         self.epoch.over().await;
     }
 
-    /// For each key that was updated or withdrawn, a revision that it has reached. An older state proves a rewind.
+    /// For each key that was updated, withdrawn or found taken: a revision that it has reached.
+    /// An older state of such a key proves a rewind.
     pub(super) fn changes(&self) -> MutexGuard<'_, HashMap<Key, Revision>> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
