@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 
-/// Random delays that grow from 10 ms to 1 s, without end.
+/// Delays that double from 10 ms to 1 s, without end. A random part of up to the same length is added to each.
 #[derive(Debug)]
 pub(crate) struct Delays(ExponentialBackoff);
 
@@ -17,7 +17,7 @@ pub(crate) fn delay(failures: u32) -> Duration {
     delays().0.nth(failures.min(8) as usize).expect("the delays have no end")
 }
 
-/// Jittered delays that double from 10 ms to `max`, without end.
+/// Returns delays that double up to `max`. With their random part, they stay below twice `max`.
 pub(crate) fn delays_up_to(max: Duration) -> Delays {
     Delays(builder().with_max_delay(max).build())
 }

@@ -155,7 +155,12 @@ impl Observer {
         let (mut afresh, mut fresh_until) = (false, Instant::now());
         loop {
             let opened = Instant::now();
-            let why = match self.follow(afresh).await {
+            let why = self.follow(afresh).await;
+            // The delays are for an etcd that fails. One that has a later or another history can be read at once.
+            if opened.elapsed() > self.silence || matches!(why, Break::Compacted | Break::Rewound) {
+                delays.reset();
+            }
+            let why = match why {
                 Break::Failed(error) => return error,
                 Break::Denied(reason) if Instant::now() < fresh_until => {
                     return Error::told(code::PERMISSION_DENIED, &reason);
@@ -175,9 +180,6 @@ impl Observer {
                 }
             };
             tracing::debug!(name = self.name.as_str(), why = &*printable(&why), "an observer's watch broke");
-            if opened.elapsed() > self.silence {
-                delays.reset();
-            }
             sleep(delays.next()).await;
             let may_be_stale = is_stale_token(&why) || is_denial(&why);
             if may_be_stale && self.requests.log_in().await.unwrap_or(true) {

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tenure::etcd_client::{Client, GetOptions, GetResponse, PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
-use tenure::{Error, Health, Loss, Result};
+use tenure::{Error, Health, Loss, Observation, Result};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
@@ -469,5 +470,61 @@ async fn a_subscriber_may_ask_for_the_health_when_it_changes() -> Result<()> {
     health.wait_for(|health| matches!(health, Health::Jeopardy(_))).await.expect("the session lives");
     etcd.resume();
     health.wait_for(Health::is_safe).await.expect("the session lives");
+    Ok(())
+}
+
+/// The longest delay between two tries, and some time for the requests that follow.
+const ONE_RETRY: Duration = Duration::from_millis(2_100);
+
+/// The delays grow during an outage. They do not apply once etcd answers, even if it says that the watch must start anew.
+#[tokio::test(start_paused = true)]
+async fn an_observer_catches_up_with_its_first_try_after_an_outage_and_a_compaction() -> Result<()> {
+    let etcd = FakeEtcd::new();
+    let (candidate, observer) = (etcd.session(TTL * 6).await?, etcd.session(TTL).await?);
+    let mut seen = observer.election("e").observe().await?;
+    assert_eq!(seen.next().await.transpose()?, Some(Observation::Vacant));
+    let term = candidate.election("e").campaign("first").await?;
+    seen.next().await.transpose()?;
+    for round in 0..20 {
+        etcd.disconnect(&observer);
+        term.proclaim("missed").await?;
+        term.proclaim(round.to_string()).await?;
+        etcd.compact();
+        etcd.kill();
+        sleep(TTL / 10).await;
+        etcd.reconnect(&observer);
+        sleep(TTL / 2).await;
+        etcd.restart();
+        let next = timeout(ONE_RETRY, seen.next()).await.expect("in time").transpose()?;
+        let Some(Observation::Leader(leader)) = next else { panic!("{next:?}") };
+        assert_eq!(leader.value(), round.to_string().as_bytes());
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_is_served_by_its_first_try_after_an_outage_and_a_restore() -> Result<()> {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    for _ in 0..20 {
+        let backup = etcd.revision();
+        for _ in 0..10 {
+            session.mutex("jobs").lock().await?.unlock().await?;
+        }
+        sleep(TTL * 2).await;
+        etcd.kill();
+        sleep(TTL * 3).await;
+        etcd.rewind(backup);
+        sleep(ONE_RETRY).await;
+        let other = etcd.session(TTL).await?;
+        let guard = other.mutex("jobs").lock().await?;
+        let begun = Instant::now();
+        let mut ticket = session.mutex("jobs").enqueue().await?;
+        assert_eq!(ticket.position().await?, 1);
+        guard.unlock().await?;
+        ticket.granted().await?.unlock().await?;
+        assert!(begun.elapsed() < Duration::from_millis(100), "{:?}", begun.elapsed());
+        other.close().await?;
+    }
     Ok(())
 }

@@ -68,7 +68,8 @@ async fn keep(core: &Arc<Core>) {
                 core.report(|places| places.engine.interrupted());
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
-                if opened.elapsed() > core.ttl {
+                // The delays are for an etcd that fails. One that has another history can be watched at once.
+                if opened.elapsed() > core.ttl || epoch.is_over() {
                     delays.reset();
                 }
                 sleep(delays.next()).await;
