@@ -35,9 +35,9 @@ pub(crate) const SCHEDULING: Nanos = SECOND / 2;
 /// How long after it was sent a deletion may take place, where it waits for a member that is frozen.
 const LATE: Nanos = 10 * SECOND;
 
-/// What the cluster itself may need after the last fault, beyond two TTLs, and how long observers may lag behind: an election of its leader that is split
-/// takes up to 4 s, the leases' new TTL includes an election timeout of 1 s, and whoever failed for long asks again
-/// after 1 s.
+/// What the cluster itself may need after the last fault, beyond two TTLs, and how long observers may lag behind: an
+/// election of its leader that is split takes up to 4 s, the leases' new TTL includes an election timeout of 1 s, and
+/// whoever failed for long asks again after 1 to 2 s.
 pub(crate) const RECOVERY: Nanos = 6 * SECOND;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

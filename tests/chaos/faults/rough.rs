@@ -38,6 +38,8 @@ impl Injector {
         links().for_each(|link| link.set(Mode::LateAnswers(delay)));
         self.last().await;
         links().for_each(|link| link.set(Mode::Pass));
+        // The fault lasts until the last late answer has arrived: new answers wait behind it.
+        sleep(delay).await;
         Ok(())
     }
 
