@@ -179,7 +179,8 @@ async fn act(stage: &Arc<Stage>, seed: u64, length: Duration) -> Result {
             over.cancel();
         }
     }
-    heal(stage).await?;
+    proxy::all_answer(&stage.etcd).await?;
+    stage.note(What::Healed);
     commanding.await?;
     let deserter = stage.deserter();
     stage.finish();
@@ -195,23 +196,6 @@ async fn act(stage: &Arc<Stage>, seed: u64, length: Duration) -> Result {
     store.catch_up().await?;
     scribes.iter().for_each(|scribe| scribe.abort());
     deserter.map_or(Ok(()), |deserter| Err(deserter.into()))
-}
-
-/// Waits until every member answers.
-async fn heal(stage: &Stage) -> Result {
-    for member in 0..stage::MEMBERS {
-        let answered = async {
-            loop {
-                let mut client = stage.etcd.member_client(member).await?;
-                if let Ok(Ok(_)) = timeout(worker::ASK, client.get("nothing", None)).await {
-                    return Ok::<_, tenure::testing::Error>(());
-                }
-            }
-        };
-        timeout(Duration::from_secs(60), answered).await??;
-    }
-    stage.note(What::Healed);
-    Ok(())
 }
 
 fn nanos(duration: Duration) -> Nanos {

@@ -11,7 +11,7 @@ use tenure::testing::{self, Etcd};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout};
 
 /// What a link does with what is sent over it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,7 +192,25 @@ pub(crate) async fn cluster(members: usize) -> testing::Result<(Arc<Etcd>, Vec<V
     for link in links.iter().flatten() {
         link.reset().await;
     }
+    // That may have cost the cluster its leader.
+    all_answer(&etcd).await?;
     Ok((etcd, links))
+}
+
+/// Waits until every member answers a linearizable read.
+pub(crate) async fn all_answer(etcd: &Etcd) -> testing::Result<()> {
+    for member in 0..etcd.endpoints().len() {
+        let answered = async {
+            loop {
+                let mut client = etcd.member_client(member).await?;
+                if let Ok(Ok(_)) = timeout(Duration::from_secs(1), client.get("nothing", None)).await {
+                    return Ok::<_, testing::Error>(());
+                }
+            }
+        };
+        timeout(Duration::from_secs(60), answered).await.expect("every member answers within a minute")?;
+    }
+    Ok(())
 }
 
 /// How long connections are gathered before the system is asked whose they are: it has to look through every socket
