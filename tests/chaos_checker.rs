@@ -11,6 +11,7 @@ mod history;
 
 use std::ops::Range;
 
+use check::measures::Measures;
 use check::steady;
 use check::successes::{CHANCES, NOBODY};
 use check::{RECOVERY, Rule, SCHEDULING, check};
@@ -193,6 +194,18 @@ fn two_guards_are_excused_once_etcd_has_given_the_lease_away() {
     assert_eq!(broken(&[overlap.clone(), vec![woken("KillWaiter"), lease]]), [Rule::Exclusion], "no leader has woken");
     let key = deleted(&key(1));
     assert_eq!(broken(&[overlap, vec![woken("StopLeaderForLong"), key]]), [Rule::Exclusion], "the lease still stands");
+}
+
+/// A session that closes revokes its lease before the deadline, too.
+#[test]
+fn a_lease_whose_holds_were_released_was_not_given_away() {
+    let woken = by_director(18, What::FaultOver { kind: "StopLeaderForLong".into() });
+    let gone = by_director(19, What::Deleted { revision: 5, key: "chaos/~session/1".into() });
+    for (why, count) in [("Released", 0), ("Expired", 1)] {
+        let ended = at(17, 1, What::Ended { hold: hold(1), why: why.into() });
+        let measures = Measures::of(&[held(1, &[10], 90), vec![ended, woken.clone(), gone.clone()]].concat(), TTL);
+        assert!(measures.to_string().ends_with(&format!("before their time: {count}")), "{why}: {measures}");
+    }
 }
 
 /// A guard looks at the clock when it is asked: that its process was stopped is no excuse.

@@ -1,12 +1,13 @@
 //! Leases that etcd expired although they were renewed.
 //!
 //! If etcd's leader is frozen and replaced, it still counts down the leases when it wakes up, and makes the new leader
-//! revoke those that were renewed meanwhile (etcd #15247). Versions 3.4.31 and 3.5.13 made this rarer, but it was seen
-//! with 3.5.30. No client can know it before the event arrives. Fenced writes are safe.
+//! revoke those that were renewed meanwhile (etcd #15247). Versions 3.4.31 and 3.5.13 made this rarer, but it still
+//! happens with 3.7.4: a member doubts that it leads only until its first tick after waking. No client can know it
+//! before the event arrives. Fenced writes are safe.
 
 use std::collections::HashMap;
 
-use super::{Facts, SCHEDULING};
+use super::{Facts, Life, SCHEDULING};
 use crate::history::{DIRECTOR, Nanos, SECOND, What, lease_of};
 
 /// Where a session's fence key lies: it goes with the lease, and with nothing else.
@@ -23,7 +24,9 @@ const AWAKE: Nanos = 2 * SECOND;
 /// knew, right after a leader may have woken.
 pub(super) fn leases(facts: &Facts) -> HashMap<i64, Nanos> {
     let mut deadlines: HashMap<i64, Nanos> = HashMap::new();
-    for life in facts.names.values().flatten() {
+    // A hold that was released has not lost its lease. Its session may have closed since.
+    let is_released = |life: &Life| life.ended.as_ref().is_some_and(|(_, why)| why == "Released");
+    for life in facts.names.values().flatten().filter(|life| !is_released(life)) {
         if let Some(lease) = lease_of(&life.key) {
             let deadline = deadlines.entry(lease).or_default();
             *deadline = life.deadline.max(*deadline);
