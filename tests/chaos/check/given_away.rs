@@ -1,9 +1,8 @@
 //! Leases that etcd expired although they were renewed.
 //!
 //! If etcd's leader is frozen and replaced, it still counts down the leases when it wakes up, and makes the new leader
-//! revoke those that were renewed meanwhile (etcd #15247). Versions 3.4.31 and 3.5.13 made this rarer, but it still
-//! happens with 3.7.4: a member doubts that it leads only until its first tick after waking. No client can know it
-//! before the event arrives. Fenced writes are safe.
+//! revoke those that were renewed meanwhile (etcd #15247). That still happens with 3.7.4: a member doubts that it
+//! leads only until its first tick after waking. No client can know it before the event arrives. Fenced writes are safe.
 
 use std::collections::HashMap;
 
