@@ -498,6 +498,8 @@ async fn an_observer_catches_up_with_its_first_try_after_an_outage_and_a_compact
         let next = timeout(ONE_RETRY, seen.next()).await.expect("in time").transpose()?;
         let Some(Observation::Leader(leader)) = next else { panic!("{next:?}") };
         assert_eq!(leader.value(), round.to_string().as_bytes());
+        // The candidate renews its lease before the next outage.
+        sleep(TTL).await;
     }
     Ok(())
 }
