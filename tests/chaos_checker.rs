@@ -253,11 +253,19 @@ fn work_of_two_at_once_is_found() {
 /// It was stopped between its grant and its work. What it tells as its deadline is when it looked.
 #[test]
 fn work_that_begins_after_a_stop_and_ends_at_once_is_fine() {
-    let (woken, next) = (6 * SECOND, TTL + SECOND);
+    // Its lease was last renewed some time before the stop. So the next one can begin less than a TTL after that.
+    let (stop, woken, next) = (400 * MS, 6 * SECOND, TTL + 100 * MS);
     let late = [held(1, &[10], TTL), worked(1, woken, woken + MS, woken)].concat();
     let next = [held(2, &[next], 3 * TTL), worked(2, next, woken + SECOND, 3 * TTL)].concat();
     assert_eq!(broken(&[late.clone(), next.clone()]), [Rule::Work]);
-    assert_eq!(broken(&[late, next, stopped(1, 20, woken)]), NOTHING);
+    assert_eq!(broken(&[late, next, stopped(1, stop, woken)]), NOTHING);
+}
+
+#[test]
+fn a_stop_that_ends_before_the_deadline_excuses_no_overlap() {
+    let first = [held(1, &[10], TTL), worked(1, 10, TTL, TTL)].concat();
+    let next = [held(2, &[TTL - MS], 3 * TTL), worked(2, TTL - MS, 2 * TTL, 3 * TTL)].concat();
+    assert_eq!(broken(&[first, next, stopped(1, SECOND, TTL - 100 * MS)]), [Rule::Work]);
 }
 
 #[test]

@@ -253,12 +253,10 @@ impl Facts {
         due.saturating_add(SCHEDULING)
     }
 
-    /// A deadline that a process told just after it was stopped: a passed one is told as the time of telling. It passed
-    /// a TTL after the process was stopped at the latest, since nobody renewed the lease.
-    pub(crate) fn at_most(&self, process: Process, deadline: Nanos) -> Nanos {
-        let stops = self.stops.get(&process).into_iter().flatten();
-        let late = stops.filter(|(_, to)| (*to..to.saturating_add(SCHEDULING)).contains(&deadline));
-        late.map(|(from, _)| from + self.ttl).fold(deadline, Nanos::min)
+    /// When a process was stopped that has just woken at `at`.
+    pub(crate) fn stopped_before(&self, process: Process, at: Nanos) -> Option<Nanos> {
+        let mut stops = self.stops.get(&process).into_iter().flatten();
+        stops.find(|(_, to)| (*to..to.saturating_add(SCHEDULING)).contains(&at)).map(|(from, _)| *from)
     }
 
     pub(crate) fn workers(&self) -> impl Iterator<Item = &Event> {
