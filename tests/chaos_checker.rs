@@ -196,6 +196,19 @@ fn two_guards_are_excused_once_etcd_has_given_the_lease_away() {
     assert_eq!(broken(&[overlap, vec![woken("StopLeaderForLong"), key]]), [Rule::Exclusion], "the lease still stands");
 }
 
+/// The director's watch can be on a member that is seconds behind.
+#[test]
+fn a_holder_can_be_the_first_to_hear_that_its_lease_was_given_away() {
+    let overlap = [held(1, &[10, 30], TTL), held(2, &[20, 40], TTL)].concat();
+    let woken = by_director(18, What::FaultOver { kind: "StopLeaderForLong".into() });
+    let heard = at(SECOND, 1, What::Ended { hold: hold(1), why: "Deleted".into() });
+    let deleted = |revision, key: &str| by_director(2 * TTL, What::Deleted { revision, key: key.into() });
+    let story =
+        |revision| vec![woken.clone(), heard.clone(), deleted(revision, &key(1)), deleted(5, "chaos/~session/1")];
+    assert_eq!(broken(&[overlap.clone(), story(5)]), NOTHING);
+    assert_eq!(broken(&[overlap, story(4)]), [Rule::Exclusion], "the key went before its lease");
+}
+
 /// A session that closes revokes its lease before the deadline, too.
 #[test]
 fn a_lease_whose_holds_were_released_was_not_given_away() {

@@ -31,22 +31,30 @@ pub(super) fn leases(facts: &Facts) -> HashMap<i64, Nanos> {
             *deadline = life.deadline.max(*deadline);
         }
     }
-    let mut woken: Option<Nanos> = None;
-    let mut found = HashMap::new();
+    let (mut wakes, mut revisions) = (Vec::new(), HashMap::<i64, (Nanos, Vec<&str>)>::new());
     for event in facts.events.iter().filter(|event| event.by == DIRECTOR) {
         match &event.what {
-            What::FaultOver { kind } if FREEZES.contains(&kind.as_str()) => woken = Some(event.at),
-            What::Deleted { key, .. } => {
-                let lease = key.strip_prefix(FENCES).and_then(|lease| i64::from_str_radix(lease, 16).ok());
-                let Some(lease) = lease.filter(|lease| !facts.is_revoked(*lease)) else { continue };
-                let believed = deadlines.get(&lease).is_some_and(|deadline| *deadline > event.at);
-                if believed && woken.is_some_and(|woken| event.at - woken < AWAKE) {
-                    // The store's history is heard of a little later than it happens.
-                    found.insert(lease, event.at.saturating_sub(SCHEDULING));
-                }
-            }
+            What::FaultOver { kind } if FREEZES.contains(&kind.as_str()) => wakes.push(event.at),
+            What::Deleted { revision, key } => revisions.entry(*revision).or_insert((event.at, Vec::new())).1.push(key),
             _ => {}
         }
     }
-    found
+    let given_away = |(at, keys): &(Nanos, Vec<&str>)| {
+        let lease = keys.iter().find_map(|key| i64::from_str_radix(key.strip_prefix(FENCES)?, 16).ok())?;
+        let deadline = *deadlines.get(&lease).filter(|_| !facts.is_revoked(lease))?;
+        // The director's watch can be on a member that is seconds behind. Then a holder hears of it first.
+        let since = missed(facts, keys).chain([*at]).filter(|heard| *heard < deadline).filter_map(|heard| {
+            let woken = *wakes.iter().rfind(|woken| **woken <= heard)?;
+            (heard - woken < AWAKE).then(|| woken.min(heard.saturating_sub(SCHEDULING)))
+        });
+        Some((lease, since.min()?))
+    };
+    revisions.values().filter_map(given_away).collect()
+}
+
+/// When holders heard that one of these keys was gone, which no operator had taken.
+fn missed(facts: &Facts, keys: &[&str]) -> impl Iterator<Item = Nanos> {
+    let lives = facts.names.values().flatten().filter(|life| keys.contains(&&*life.key) && facts.taken(life).is_none());
+    let ends = lives.filter_map(|life| life.ended.as_ref());
+    ends.filter(|(_, why)| why == "Deleted" || why == "Revoked").map(|(at, _)| *at)
 }
