@@ -156,7 +156,7 @@ impl Observer {
         loop {
             let opened = Instant::now();
             let why = self.follow(afresh).await;
-            // The delays are for an etcd that fails. One that has a later or another history can be read at once.
+            // A compaction or a rewind shows that etcd answers again, so the back-off starts anew.
             if opened.elapsed() > self.silence || matches!(why, Break::Compacted | Break::Rewound) {
                 delays.reset();
             }

@@ -504,6 +504,7 @@ async fn an_observer_catches_up_with_its_first_try_after_an_outage_and_a_compact
     Ok(())
 }
 
+/// The session opens its watch stream once more when it notices the restore. The delays of the outage do not apply to that.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_is_served_by_its_first_try_after_an_outage_and_a_restore() -> Result<()> {
     let etcd = FakeEtcd::new();

@@ -68,7 +68,7 @@ async fn keep(core: &Arc<Core>) {
                 core.report(|places| places.engine.interrupted());
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
-                // The delays are for an etcd that fails. One that has another history can be watched at once.
+                // A rewind shows that etcd answers again, so the back-off starts anew.
                 if opened.elapsed() > core.ttl || epoch.is_over() {
                     delays.reset();
                 }

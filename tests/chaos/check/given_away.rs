@@ -52,7 +52,7 @@ pub(super) fn leases(facts: &Facts) -> HashMap<i64, Nanos> {
     revisions.values().filter_map(given_away).collect()
 }
 
-/// When holders heard that one of these keys was gone, which no operator had taken.
+/// Returns when holders heard that one of these keys was gone. Leaves out the keys that an operator took.
 fn missed(facts: &Facts, keys: &[&str]) -> impl Iterator<Item = Nanos> {
     let lives = facts.names.values().flatten().filter(|life| keys.contains(&&*life.key) && facts.taken(life).is_none());
     let ends = lives.filter_map(|life| life.ended.as_ref());

@@ -103,7 +103,8 @@ fn work(facts: &Facts, lives: &[Life], found: &mut Vec<Violation>) {
         };
         // Of one that was killed, the last that it said.
         let known = if work.ended.is_some() { work.deadline } else { life.deadline };
-        // A deadline that has passed is told as the time of telling. After a stop, it may have passed at any time in it.
+        // A worker reports a passed deadline as the present time. If the worker has just woken, the real deadline is
+        // unknown, and the start of the stop stands in for it.
         let known = facts.stopped_before(life.process, known).filter(|_| known <= work.began).unwrap_or(known);
         if work.ended.is_some() && ended > facts.in_time(life.process, known) {
             report(format!("ended {} ms after its deadline", (ended - known) / 1_000_000));

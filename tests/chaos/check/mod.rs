@@ -253,7 +253,7 @@ impl Facts {
         due.saturating_add(SCHEDULING)
     }
 
-    /// When a process was stopped that has just woken at `at`.
+    /// Returns when the process was stopped, if it woke just before `at`.
     pub(crate) fn stopped_before(&self, process: Process, at: Nanos) -> Option<Nanos> {
         let mut stops = self.stops.get(&process).into_iter().flatten();
         stops.find(|(_, to)| (*to..to.saturating_add(SCHEDULING)).contains(&at)).map(|(from, _)| *from)
