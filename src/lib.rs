@@ -107,6 +107,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(clippy::disallowed_methods)]
 
+mod client;
 mod clock;
 mod election;
 mod engine;
@@ -136,6 +137,7 @@ pub mod guide;
 #[cfg(any(feature = "fake", feature = "testing"))]
 pub mod testing;
 
+pub use client::{Endpoints, connect_client, connect_options};
 pub use clock::Deadline;
 pub use election::{Election, Leader, Leadership, Observation, Observations, Role};
 pub use error::{Error, Loss, Result};
@@ -150,7 +152,7 @@ pub use partitions::{Assignment, Partition, Partitions};
 pub use queue::waiter::Waiter;
 pub use registration::Registration;
 pub use revocation::{Revocation, RevocationRequested};
-pub use session::{Direct, Endpoints, Health, Session, SessionBuilder, connect_client, connect_options};
+pub use session::{Direct, Health, Session, SessionBuilder};
 pub use token::FencingToken;
 pub use viewer::Viewer;
 

@@ -8,18 +8,14 @@
 
 pub(crate) mod builder;
 pub(crate) mod claim;
-mod connection;
 pub(crate) mod core;
 pub(crate) mod direct;
 pub(crate) mod driver;
-mod endpoints;
 mod first_lease;
 mod flight;
 pub(crate) mod handle;
 pub(crate) mod health;
-pub(crate) mod history;
 pub(crate) mod key_writer;
-pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod list_watch;
 mod opening;
@@ -31,16 +27,13 @@ pub(crate) mod renewal;
 mod renewal_streams;
 mod renewal_thread;
 mod renewal_times;
-pub(crate) mod requests;
 mod rewind_check;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 pub(crate) mod watch;
 
 pub use self::builder::SessionBuilder;
-pub use self::connection::{connect_client, connect_options};
 pub(crate) use self::core::Core;
 pub use self::direct::Direct;
-pub use self::endpoints::Endpoints;
 pub use self::handle::Session;
 pub use self::health::Health;

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::client::requests::Requests;
 use crate::election::{Leader, Observations};
 use crate::error::{Error, Result, code};
 use crate::group::MemberInfo;
 use crate::name::{Name, check_namespace};
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
-use crate::session::requests::Requests;
 use etcd_client::Client;
 
 /// How long a call may take.

@@ -13,6 +13,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("engine", &["engine"]),
     ("telemetry", &["telemetry"]),
     ("connection", &["reach"]),
+    ("client", &["client"]),
     ("session", &["session"]),
     ("registration", &["registration"]),
     ("queue", &["queue"]),

@@ -23,12 +23,12 @@ use tokio_stream::Stream;
 pub use self::step::Observation;
 use self::step::{Event, State, What, step};
 use super::Leader;
+use crate::client::kv::Epoch;
+use crate::client::requests::{FRESH, Requests};
 use crate::error::{Error, Result, Verdict, code, is_denial, is_stale_token, verdict};
 use crate::name::{Key, Name};
 use crate::printable::printable;
 use crate::retry;
-use crate::session::kv::Epoch;
-use crate::session::requests::{FRESH, Requests};
 use crate::session::{Core, Session};
 use etcd_client::{self, EventType, GetOptions, GetResponse, WatchOptions, WatchResponse, WatchStream};
 

@@ -1,8 +1,8 @@
 //! Transactions that etcd applies only while one or several locks are held.
 
 use super::Guard;
+use crate::client::kv::Kv;
 use crate::error::{Error, Result, code};
-use crate::session::kv::Kv;
 use etcd_client::{GetOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 
 /// Asks etcd whether all these locks are held.

@@ -1,11 +1,11 @@
 //! Reads queues, for sessions and for viewers without a session.
 
+use crate::client::kv::Kv;
+use crate::client::requests::Requests;
 use crate::error::Result;
 use crate::name::{self, Name};
 use crate::owner::lease_of;
 use crate::queue::waiter::Waiter;
-use crate::session::kv::Kv;
-use crate::session::requests::Requests;
 use etcd_client::{Error, GetOptions, KeyValue, ResponseHeader, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
 
 /// What to read of each key.

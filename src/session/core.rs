@@ -13,12 +13,12 @@ use tokio_util::task::TaskTracker;
 
 use super::direct::handover::DirectHandover;
 use super::health::Health;
-use super::kv::Kv;
 use super::lease::{Lease, Revoker};
 use super::per_name::PerName;
 use super::places::Driver;
-use super::requests::Requests;
 use super::watch::{Watcher, Watches};
+use crate::client::kv::Kv;
+use crate::client::requests::Requests;
 use crate::engine::messages::Notice;
 use crate::error::{Error, Loss, Result};
 use crate::name::{self, Key, Numbers, Revision};

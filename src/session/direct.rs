@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::net::lookup_host;
 
 use self::handover::{DirectHandover, can_reach};
-use super::requests::Requests;
+use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 
 /// Where a session exchanges datagrams with others, for [`SessionBuilder::direct`](crate::SessionBuilder::direct).

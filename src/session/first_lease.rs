@@ -7,8 +7,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::lease::Lease;
-use super::renewal::{CALL_LIMIT, CONNECT_LIMIT, Keeper};
-use crate::error::{Error, Result, Verdict, code, verdict};
+use super::renewal::Keeper;
+use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
+use crate::error::{Error, Result, Verdict, verdict};
 use crate::reach::warnings::Opening;
 use crate::retry;
 
@@ -53,8 +54,4 @@ impl Keeper {
             sleep(delay).await;
         }
     }
-}
-
-pub(super) fn no_answer(limit: Duration) -> Error {
-    Error::told(code::UNAVAILABLE, &format!("no answer within {limit:?}"))
 }

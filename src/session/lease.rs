@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::kv::Epoch;
 use super::renewal_times;
+use crate::client::kv::Epoch;
 use crate::clock::{Deadline, Moment};
 use crate::error::{Loss, Verdict, verdict};
 use crate::name::{Key, Revision};

@@ -1,9 +1,9 @@
 //! The short ways to open a session, without further options.
 
 use super::builder::SessionBuilder;
-use super::connection::{Connection, connect_options};
-use super::endpoints::Endpoints;
 use super::handle::Session;
+use crate::client::connect::{Connection, connect_options};
+use crate::client::endpoints::Endpoints;
 use crate::error::Result;
 use etcd_client::{Client, ConnectOptions};
 

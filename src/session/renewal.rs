@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::core::{Core, Phase};
 use super::health::Health;
 use super::lease::{Lease, random_id};
-use super::requests::Requests;
 use super::{renewal_streams, renewal_times};
+use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment, nap};
 use crate::error::{Error, Loss, Result, Verdict, is_granted_before, verdict};
 use crate::reach::warnings::RenewalFailure;
@@ -25,13 +25,6 @@ const FIRST_TRY: Duration = Duration::from_millis(200);
 
 /// If the work of a `run` takes longer than this to be dropped, a warning is logged.
 const PATIENCE: Duration = Duration::from_secs(1);
-
-/// The time limit for connecting, and for opening a session if nobody listens at the endpoints.
-pub(super) const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-
-/// The time limit for a request, as in etcd's own clients. It is shorter for a short TTL, so that a member that hangs
-/// does not cost the lease. Also the time limit for opening a session if somebody listens but does not answer.
-pub(super) const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Keeps a session's lease over a connection, which may be its own. Ends the session with the task that owns it,
 /// however that ends: with its runtime, at the worst.

@@ -15,7 +15,7 @@ use super::core::Core;
 use super::health::Health;
 use super::lease::{Lease, REASON_LIMIT};
 use super::renewal_times;
-use super::requests::Requests;
+use crate::client::requests::Requests;
 use crate::clock::{Moment, nap};
 use crate::error::{Loss, Verdict, explain, verdict};
 use crate::printable::printable;

@@ -12,11 +12,11 @@ use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use super::connection::{Target, log_in};
 use super::core::Core;
 use super::lease::Lease;
 use super::renewal::{self, Keeper};
-use super::requests::Requests;
+use crate::client::connect::{Target, log_in};
+use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use etcd_client::ConnectOptions;
 

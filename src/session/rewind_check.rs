@@ -1,4 +1,4 @@
-//! Checks with the session's own keys whether etcd's history was rewound: see [`history`](super::history).
+//! Checks with the session's own keys whether etcd's history was rewound: see [`history`](crate::client::history).
 
 use std::sync::Arc;
 

@@ -8,12 +8,12 @@ use super::etcd;
 use super::plan::Plan;
 use super::promises::Ledger;
 use super::stream::{SimStream, StreamState};
+use crate::client::history::History;
 use crate::engine::Engine;
 use crate::engine::messages::{End, News, Op, Output, Patience, PlaceId, Reply, Request, Terms, Wish};
 use crate::engine::value::{Seal, Value};
 use crate::error::Loss;
 use crate::name::{Key, Name, Numbers, Revision, fence_key};
-use crate::session::history::History;
 use crate::session::watch::Scope;
 use crate::testing::fake::model::Model;
 

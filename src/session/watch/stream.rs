@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::ids::Ids;
 use super::{Request, Scope, Sending, State, Watches};
+use crate::client::kv::Epoch;
+use crate::client::requests::FRESH;
 use crate::error::{Verdict, is_denial, is_stale_token, verdict};
 use crate::name::Revision;
 use crate::printable::printable;
 use crate::session::core::{Core, FinishOnPanic};
-use crate::session::kv::Epoch;
-use crate::session::requests::FRESH;
 use crate::{retry, telemetry};
 use etcd_client::{
     Event, EventType, WatchFilterType, WatchOptions, WatchRequestSender, WatchResponse, WatchResponseStream,

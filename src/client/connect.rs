@@ -9,14 +9,19 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoints::Endpoints;
-use super::first_lease::no_answer;
-use super::renewal::{CALL_LIMIT, CONNECT_LIMIT};
 use super::requests::{Connected, SLOW_LOGIN};
-use crate::error::{Error, Result, Verdict, verdict};
+use crate::error::{Error, Result, Verdict, code, verdict};
 use crate::reach::warnings::Opening;
 use crate::reach::{Options, Reach, address, invalid};
 use crate::retry;
 use etcd_client::{self, Client, ConnectOptions};
+
+/// The time limit for connecting, and for opening a session if nobody listens at the endpoints.
+pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+
+/// The time limit for a request, as in etcd's own clients. It is shorter for a short TTL, so that a member that hangs
+/// does not cost the lease. Also the time limit for opening a session if somebody listens but does not answer.
+pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Returns the connect options that a session needs. Add TLS, credentials and more to them.
 ///
@@ -73,18 +78,18 @@ pub async fn connect_client(
 }
 
 /// Whom to connect to, and how.
-pub(super) struct Target {
-    pub(super) endpoints: Vec<String>,
-    pub(super) options: Options,
+pub(crate) struct Target {
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) options: Options,
 }
 
-pub(super) enum Connection {
+pub(crate) enum Connection {
     Client(Box<Client>),
     Target(Box<Target>),
 }
 
 impl Connection {
-    pub(super) async fn open(self, patience: Option<Duration>) -> Result<Connected> {
+    pub(crate) async fn open(self, patience: Option<Duration>) -> Result<Connected> {
         match self {
             Self::Client(client) => Ok((*client).into()),
             Self::Target(target) => target.connect("endpoints", patience, |options| options).await,
@@ -94,7 +99,7 @@ impl Connection {
 
 impl Target {
     /// Connects with the options to which `change` was applied. `option` is the name of the endpoints in errors.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         self,
         option: &'static str,
         patience: Option<Duration>,
@@ -120,7 +125,7 @@ fn has_openssl() -> bool {
 }
 
 /// Connects over `reach`. If the options have a user, waits until etcd has accepted the password.
-pub(super) async fn log_in(
+pub(crate) async fn log_in(
     reach: Reach,
     names: Box<str>,
     option: &'static str,
@@ -150,4 +155,8 @@ pub(super) async fn log_in(
         opening.failed(&error);
         sleep(delay).await;
     }
+}
+
+pub(crate) fn no_answer(limit: Duration) -> Error {
+    Error::told(code::UNAVAILABLE, &format!("no answer within {limit:?}"))
 }

@@ -24,13 +24,13 @@ pub(crate) const MAX_REPLY: usize = i32::MAX as usize;
 pub(crate) const FRESH: Duration = Duration::from_secs(1);
 
 /// A login that takes longer may have met a member that hangs. Whoever needs a token then makes another one.
-pub(super) const SLOW_LOGIN: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_LOGIN: Duration = Duration::from_secs(1);
 
 /// A client, and how it reaches etcd as far as that is known.
 pub(crate) struct Connected {
-    pub(super) client: Client,
-    pub(super) endpoints: Box<str>,
-    pub(super) reach: Option<Reach>,
+    pub(crate) client: Client,
+    pub(crate) endpoints: Box<str>,
+    pub(crate) reach: Option<Reach>,
 }
 
 impl From<Client> for Connected {
@@ -42,11 +42,11 @@ impl From<Client> for Connected {
 /// A client, and how long a call may take.
 #[derive(Clone)]
 pub(crate) struct Requests {
-    pub(super) client: Client,
+    pub(crate) client: Client,
     /// Those of the client, if they are known.
-    pub(super) endpoints: Box<str>,
+    pub(crate) endpoints: Box<str>,
     /// How the client reaches etcd, if the session has connected it.
-    pub(super) reach: Option<Reach>,
+    pub(crate) reach: Option<Reach>,
     pub(crate) kv: Kv,
     pub(crate) call_limit: Duration,
     last_login: Arc<Mutex<Option<Login>>>,

@@ -1,0 +1,18 @@
+//! The client for etcd that sessions and viewers share. It knows nothing of leases and locks.
+//!
+//! | file | what it answers |
+//! |---|---|
+//! | [`endpoints`] | How may a caller name etcd's addresses? |
+//! | [`connect`] | How is a client connected and logged in? |
+//! | [`requests`] | How long may a call take, and when is it repeated? |
+//! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
+//! | [`history`] | What proves that etcd's history was rewound? |
+
+pub(crate) mod connect;
+pub(crate) mod endpoints;
+pub(crate) mod history;
+pub(crate) mod kv;
+pub(crate) mod requests;
+
+pub use self::connect::{connect_client, connect_options};
+pub use self::endpoints::Endpoints;
