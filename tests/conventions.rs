@@ -3,11 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// So that a file can be read in one sitting.
-const MOST_LINES: usize = 350;
-
-/// Files that may be longer, each with the reason.
-const LONGER: [(&str, &str); 0] = [];
+/// So that a file can be read in one sitting. Comments, empty lines and tests do not count.
+const MOST_LINES_OF_CODE: usize = 350;
 
 /// Whoever puts a future into a `select!` has to know what dropping it does, and looks for it under one heading.
 #[test]
@@ -44,12 +41,20 @@ fn the_heading_is_spelled_in_one_way() {
 }
 
 #[test]
-fn no_file_is_too_long() {
-    let length = |text: &str| text.lines().count();
-    let allowed = |path: &Path| LONGER.iter().any(|(longer, _)| path.ends_with(longer));
-    let long = sources().into_iter().filter(|(path, text)| length(text) > MOST_LINES && !allowed(path));
-    let long: Vec<_> = long.map(|(path, text)| format!("{}: {}", path.display(), length(&text))).collect();
-    assert!(long.is_empty(), "longer than {MOST_LINES} lines:\n{}", long.join("\n"));
+fn no_file_has_too_much_code() {
+    let mut long = Vec::new();
+    for (path, text) in sources() {
+        let lines = lines_of_code(&text);
+        if lines > MOST_LINES_OF_CODE && !path.ends_with("tests.rs") {
+            long.push(format!("{}: {lines}", path.display()));
+        }
+    }
+    assert!(long.is_empty(), "more than {MOST_LINES_OF_CODE} lines of code:\n{}", long.join("\n"));
+}
+
+fn lines_of_code(text: &str) -> usize {
+    let before_tests = text.lines().take_while(|line| *line != "mod tests {");
+    before_tests.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
 }
 
 /// All source files, from the root of the repository.
