@@ -10,7 +10,7 @@
 //! ```
 
 #[allow(dead_code, reason = "jeopardy plays no part in it")]
-#[path = "../src/session/renewal_times.rs"]
+#[path = "../src/session/lease/times.rs"]
 mod renewal_times;
 
 use std::collections::BinaryHeap;

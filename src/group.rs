@@ -17,8 +17,8 @@ use crate::name::Name;
 use crate::owner::lease_of;
 use crate::queue::queries::Read;
 use crate::session::Session;
-use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;
+use crate::session::watch::list::ListWatch;
 use etcd_client::KeyValue;
 
 /// Everybody who joined under the same name, such as the replicas of a service or the workers of a pool.

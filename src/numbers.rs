@@ -19,7 +19,7 @@ use crate::lock::queue_handle::ANSWER;
 use crate::name::Name;
 use crate::retry;
 use crate::session::Session;
-use crate::session::list_watch::ListWatch;
+use crate::session::watch::list::ListWatch;
 use etcd_client::{GetOptions, KeyValue};
 
 /// The numbers from 0 to `count - 1`, each for one holder at a time: node ids, GPUs, ports, licences.

@@ -22,8 +22,8 @@ use crate::printable::printable;
 use crate::queue::queries::Read;
 use crate::queue::waiter::{Waiter, holding};
 use crate::session::lease::Lease;
-use crate::session::list_watch::wait_deleted;
 use crate::session::own_key::OwnKey;
+use crate::session::watch::list::wait_deleted;
 use crate::token::FencingToken;
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
 

@@ -7,27 +7,16 @@
 //! 3. Everything that holds or waits keeps the session alive. When the last handle is dropped, the lease is revoked.
 
 pub(crate) mod builder;
-pub(crate) mod claim;
 pub(crate) mod core;
 pub(crate) mod direct;
 pub(crate) mod driver;
-mod first_lease;
-mod flight;
 pub(crate) mod handle;
 pub(crate) mod health;
-pub(crate) mod key_writer;
 pub(crate) mod lease;
-pub(crate) mod list_watch;
-mod opening;
 pub(crate) mod own_key;
 mod per_name;
-pub(crate) mod place_view;
-mod places;
 pub(crate) mod renewal;
-mod renewal_streams;
-mod renewal_thread;
-mod renewal_times;
-mod rewind_check;
+mod rewind;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 pub(crate) mod watch;

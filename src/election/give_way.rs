@@ -11,10 +11,10 @@ use crate::error::Result;
 use crate::lock::queue_handle::{QueueHandle, Wait};
 use crate::name::{Revision, is_child};
 use crate::printable::printable;
-use crate::session::claim::Claim;
-use crate::session::list_watch::ListWatch;
+use crate::session::driver::claim::Claim;
+use crate::session::driver::view::{PlaceView, Progress};
 use crate::session::own_key::OwnKey;
-use crate::session::place_view::{PlaceView, Progress};
+use crate::session::watch::list::ListWatch;
 use etcd_client::KeyValue;
 
 /// The parts of the session's own keys where the requests and the answers are stored.

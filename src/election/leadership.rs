@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::guard::Guard;
 use crate::lock::grant::{Grant, Seal};
 use crate::session::Health;
-use crate::session::key_writer::{KeyWriter, Unwritten};
+use crate::session::own_key::writer::{KeyWriter, Unwritten};
 use crate::telemetry::Counted;
 
 /// One term as leader, from the election until you resign or lose it.

@@ -21,8 +21,8 @@ use crate::owner::lease_of;
 use crate::printable::printable;
 use crate::queue::queries::{self, Read};
 use crate::retry;
-use crate::session::list_watch::ListWatch;
 use crate::session::own_key::OwnKey;
+use crate::session::watch::list::ListWatch;
 use etcd_client::KeyValue;
 
 /// Where the announcements lie, beside the queue.

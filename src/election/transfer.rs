@@ -23,9 +23,9 @@ use crate::queue::queries::{self, Owner};
 use crate::queue::waiter::Waiter;
 use crate::retry;
 use crate::session::Core;
-use crate::session::list_watch::{ListWatch, wait_deleted};
+use crate::session::driver::view::Resignation;
 use crate::session::own_key::OwnKey;
-use crate::session::place_view::Resignation;
+use crate::session::watch::list::{ListWatch, wait_deleted};
 use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
 
 impl Leadership {

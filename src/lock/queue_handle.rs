@@ -20,8 +20,8 @@ use crate::name::Name;
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
 use crate::session::Session;
-use crate::session::claim::Claim;
-use crate::session::place_view::Progress;
+use crate::session::driver::claim::Claim;
+use crate::session::driver::view::Progress;
 
 /// A way to wait for a hold that does more than to wait: `None` for plain waiting.
 pub(crate) type Waiting = Option<Box<dyn Wait>>;

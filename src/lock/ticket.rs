@@ -10,8 +10,8 @@ use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::Guard;
 use crate::queue::queries::Read;
-use crate::session::claim::Claim;
-use crate::session::place_view::Progress;
+use crate::session::driver::claim::Claim;
+use crate::session::driver::view::Progress;
 
 const SPENT: &str = "the ticket was granted before and is spent";
 

@@ -14,7 +14,7 @@ use crate::owner::lease_of;
 use crate::retry;
 use crate::session::builder::MAX_TTL;
 use crate::session::lease::{random_id, revoke};
-use crate::session::list_watch::wait_deleted;
+use crate::session::watch::list::wait_deleted;
 use etcd_client::{LeaseGrantOptions, PutOptions, Txn, TxnOp};
 
 /// From when on a slot is used up.

@@ -13,7 +13,7 @@ use crate::group::MemberInfo;
 use crate::name::{Name, Revision};
 use crate::owner::lease_of;
 use crate::session::Core;
-use crate::session::list_watch::ListWatch;
+use crate::session::watch::list::ListWatch;
 use crate::token::FencingToken;
 use etcd_client::KeyValue;
 

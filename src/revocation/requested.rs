@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use crate::guard::{Guard, Lost};
 use crate::name::{Name, is_child};
 use crate::session::Core;
-use crate::session::list_watch::ListWatch;
+use crate::session::watch::list::ListWatch;
 use crate::token::FencingToken;
 use etcd_client::KeyValue;
 

@@ -11,11 +11,11 @@ use tokio_util::task::TaskTracker;
 
 use super::core::{Core, Phase};
 use super::direct::Direct;
+use super::driver::state::Driver;
 use super::handle::Session;
 use super::per_name::PerName;
-use super::places::Driver;
 use super::renewal::Keeper;
-use super::renewal_thread::Isolation;
+use super::renewal::thread::Isolation;
 use super::{direct, driver, health, renewal, watch};
 use crate::client::connect::{CALL_LIMIT, Connection, Target, connect_options};
 use crate::client::endpoints::Endpoints;
@@ -23,7 +23,7 @@ use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::reach::Options;
 use crate::{name, telemetry};
-use etcd_client::ConnectOptions;
+use etcd_client::{Client, ConnectOptions};
 
 /// etcd's own limit, in seconds.
 pub(crate) const MAX_TTL: u64 = 9_000_000_000;
@@ -38,6 +38,60 @@ pub struct SessionBuilder {
     isolation: Option<Isolation>,
     patience: Option<Duration>,
     direct: Option<Direct>,
+}
+
+impl Session {
+    /// Connects to etcd and opens a session, with the defaults of [`Session::builder`].
+    ///
+    /// The connection uses [`connect_options`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`SessionBuilder::open`], and [`InvalidOption`](crate::Error::InvalidOption) for an endpoint that is not a
+    /// URI. If nobody listens there, this fails after 2 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, no session is opened. A lease that etcd has already granted is revoked in the
+    /// background.
+    pub async fn connect(endpoints: impl Endpoints) -> Result<Self> {
+        Self::connect_with(endpoints, connect_options()).await
+    }
+
+    /// Connects to etcd with the given options, and opens a session with the defaults of [`Session::builder`].
+    ///
+    /// Start from [`connect_options`], and add TLS or a password.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Session::connect`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, no session is opened. A lease that etcd has already granted is revoked in the
+    /// background.
+    pub async fn connect_with(endpoints: impl Endpoints, options: ConnectOptions) -> Result<Self> {
+        SessionBuilder::connect_with(endpoints, options).open().await
+    }
+
+    /// Opens a session on your own client, with the defaults of [`Session::builder`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`SessionBuilder::open`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, no session is opened. A lease that etcd has already granted is revoked in the
+    /// background.
+    pub async fn open(client: Client) -> Result<Self> {
+        Self::builder(client).open().await
+    }
+
+    /// Returns options for a session on your own client. Connect the client with [`connect_options`] if you can.
+    pub fn builder(client: Client) -> SessionBuilder {
+        SessionBuilder::new(Connection::Client(client.into()))
+    }
 }
 
 impl SessionBuilder {

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::mem::{discriminant, replace};
 use std::ops::Deref;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::direct::handover::DirectHandover;
+use super::driver::state::Driver;
 use super::health::Health;
 use super::lease::{Lease, Revoker};
 use super::per_name::PerName;
-use super::places::Driver;
 use super::watch::{Watcher, Watches};
 use crate::client::kv::Kv;
 use crate::client::requests::Requests;
@@ -224,6 +224,18 @@ impl Core {
             limit: self.call_limit,
             closing: self.closing.clone(),
         }
+    }
+
+    /// Returns whether all deletions that the watch stream reports from now on belong to the present history.
+    pub(crate) fn watches_this_history(&self) -> bool {
+        self.watched_history.load(Ordering::Acquire) == self.kv.known().rewinds
+    }
+
+    /// The revision that the cluster has reached at least.
+    pub(super) async fn revision(&self) -> Option<Revision> {
+        let key = &self.fence_key(0);
+        let reply = self.read(|mut kv| async move { kv.get(key.as_str(), None).await }).await.ok()?;
+        reply.header().map(|header| header.revision())
     }
 }
 

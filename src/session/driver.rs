@@ -4,6 +4,11 @@
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
 //! 3. One task sweeps for all places, and sleeps while there is nothing to sweep.
 
+pub(crate) mod claim;
+mod send;
+pub(super) mod state;
+pub(crate) mod view;
+
 use std::mem::{replace, take};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,10 +17,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use self::state::{DriverState, Places};
+use self::view::{PlaceView, Progress, Status};
 use super::core::Core;
 use super::lease::Lease;
-use super::place_view::{PlaceView, Progress, Status};
-use super::places::{DriverState, Places};
 use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;

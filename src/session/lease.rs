@@ -1,6 +1,8 @@
 //! One lease: its deadline, its fence key, and how it ended. A key belongs to the lease under which it was created, not
 //! to the session's newest one.
 
+pub(super) mod times;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,7 +11,6 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::renewal_times;
 use crate::client::kv::Epoch;
 use crate::clock::{Deadline, Moment};
 use crate::error::{Loss, Verdict, verdict};
@@ -97,7 +98,7 @@ impl Lease {
     /// Returns the deadline. It is in the past once the lease is lost.
     pub(crate) fn deadline(&self) -> Deadline {
         match self.loss() {
-            None => Deadline(renewal_times::deadline(self.sent(), self.ttl)),
+            None => Deadline(times::deadline(self.sent(), self.ttl)),
             Some(_) => Deadline(self.sent()),
         }
     }
@@ -109,7 +110,7 @@ impl Lease {
         if self.loss.get().is_none() {
             if self.epoch.is_over() {
                 self.mark(Loss::Rewound);
-            } else if Moment::now() >= renewal_times::deadline(self.sent(), self.ttl) {
+            } else if Moment::now() >= times::deadline(self.sent(), self.ttl) {
                 self.mark(if self.refused.load(Ordering::Acquire) { Loss::Refused } else { Loss::Expired });
             }
         }

@@ -6,6 +6,8 @@
 //! 3. A message ends with the lease under which it was written. It names revisions, and these may belong to other keys
 //!    once etcd's history was rewound.
 
+pub(crate) mod writer;
+
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +17,10 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::writer::{KeyWriter, Unwritten};
 use super::Core;
-use super::key_writer::{KeyWriter, Unwritten};
 use super::lease::{Lease, REASON_LIMIT};
-use super::list_watch::ListWatch;
+use super::watch::list::ListWatch;
 use crate::error::{Error, Loss, Result};
 use crate::name::{Key, Revision};
 use crate::owner::{identity, lease_of};

@@ -1,5 +1,9 @@
 //! Keeps a lease, and requests a new one after a loss. A lease past its deadline has ended, whatever etcd says later.
 
+mod first_lease;
+mod streams;
+pub(super) mod thread;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::core::{Core, Phase};
 use super::health::Health;
-use super::lease::{Lease, random_id};
-use super::{renewal_streams, renewal_times};
+use super::lease::{Lease, random_id, times};
 use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment, nap};
 use crate::error::{Error, Loss, Result, Verdict, is_granted_before, verdict};
@@ -53,7 +56,7 @@ pub(super) async fn run(keeper: &Keeper, mut lease: Arc<Lease>) {
             biased;
             () = core.closing.cancelled() => Loss::Closed,
             loss = watchdog(keeper, &lease, &failure) => loss,
-            loss = renewal_streams::renew(core, &keeper.requests, &lease, &failure) => loss,
+            loss = streams::renew(core, &keeper.requests, &lease, &failure) => loss,
         };
         lease.end(loss);
         core.check_lease();
@@ -118,7 +121,7 @@ async fn watchdog(Keeper { core, requests }: &Keeper, lease: &Lease, failure: &R
             return loss;
         }
         let (now, sent) = (Moment::now(), lease.sent());
-        let (jeopardy, deadline) = (renewal_times::jeopardy(sent, lease.ttl), renewal_times::deadline(sent, lease.ttl));
+        let (jeopardy, deadline) = (times::jeopardy(sent, lease.ttl), times::deadline(sent, lease.ttl));
         let next = if now < jeopardy {
             core.set_health(Health::Safe);
             jeopardy
@@ -142,7 +145,7 @@ async fn watchdog(Keeper { core, requests }: &Keeper, lease: &Lease, failure: &R
 async fn close(keeper: &Keeper, lease: &Lease) {
     let core = &keeper.core;
     core.phase.send_replace(Phase::Closing { last: lease.id });
-    let remaining = || renewal_times::deadline(lease.sent(), lease.ttl).since(Moment::now());
+    let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
     core.runs.close();
     if timeout(remaining().min(PATIENCE), core.runs.wait()).await.is_err() {
         tracing::warn!(runs = core.runs.len(), "a session that is being closed waits for work that is not dropped");

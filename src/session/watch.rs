@@ -7,6 +7,7 @@
 //!    that takes the same lock again and again finds it open. No watcher is called while the state is locked.
 
 mod ids;
+pub(crate) mod list;
 pub(super) mod stream;
 #[cfg(test)]
 mod tests;

@@ -294,17 +294,3 @@ impl Stream {
         state.requests.push_back(Request::Probe(key, id));
     }
 }
-
-impl Core {
-    /// Returns whether all deletions that the watch stream reports from now on belong to the present history.
-    pub(crate) fn watches_this_history(&self) -> bool {
-        self.watched_history.load(Ordering::Acquire) == self.kv.known().rewinds
-    }
-
-    /// The revision that the cluster has reached at least.
-    pub(in crate::session) async fn revision(&self) -> Option<Revision> {
-        let key = &self.fence_key(0);
-        let reply = self.read(|mut kv| async move { kv.get(key.as_str(), None).await }).await.ok()?;
-        reply.header().map(|header| header.revision())
-    }
-}

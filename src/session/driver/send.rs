@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 
-use super::core::Core;
-use super::places::Places;
+use super::state::Places;
 use crate::engine::messages::{Failure, Op, Reply, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{Error, Loss, Verdict, verdict};
 use crate::retry;
+use crate::session::core::Core;
 
 impl Core {
     pub(super) fn launch(self: &Arc<Self>, request: Arc<Request>) {

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::handle::Session;
-use super::place_view::{PlaceView, Progress, Status};
+use super::view::{PlaceView, Progress, Status};
 use crate::engine::messages::{Cause, End, Wish};
 use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
 use crate::owner::lease_beside_value;
+use crate::session::handle::Session;
 use crate::telemetry::{Holding, Waiting};
 use crate::token::FencingToken;
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use super::core::Core;
-use super::lease::Lease;
-use super::renewal::{self, Keeper};
+use super::Keeper;
 use crate::client::connect::{Target, log_in};
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
+use crate::session::core::Core;
+use crate::session::lease::Lease;
 use etcd_client::ConnectOptions;
 
 /// The option's name in errors.
@@ -27,7 +27,7 @@ const OPTION: &str = "isolated";
 const THREAD: &str = "tenure-renewal";
 
 /// Where the second connection goes.
-pub(super) enum Isolation {
+pub(crate) enum Isolation {
     To(Box<Target>),
     /// Where the session's own goes.
     Beside,
@@ -35,7 +35,7 @@ pub(super) enum Isolation {
 
 impl Isolation {
     /// Starts the thread, and returns when the session has a lease.
-    pub(super) async fn begin(self, core: &Arc<Core>, patience: Option<Duration>) -> Result<()> {
+    pub(crate) async fn begin(self, core: &Arc<Core>, patience: Option<Duration>) -> Result<()> {
         let (opened, opening) = oneshot::channel();
         let keeping = core.clone();
         let thread = thread::Builder::new().name(THREAD.to_owned()).spawn(move || self.keep(keeping, opened, patience));
@@ -65,7 +65,7 @@ impl Isolation {
                         // The caller has dropped the future that opens the session.
                         core.closing.cancel();
                     }
-                    renewal::run(&keeper, lease).await;
+                    super::run(&keeper, lease).await;
                     Some(keeper)
                 }
                 Err(error) => {

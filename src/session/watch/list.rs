@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::Core;
-use super::watch::{Scope, Watcher};
+use super::{Scope, Watcher};
 use crate::engine::messages::Notice;
 use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
 use crate::retry::{self, Delays};
+use crate::session::Core;
 use etcd_client::{GetOptions, KeyValue};
 
 /// Watches one key or a prefix, and lists it after each change. Dropping it ends the watch.

@@ -9,24 +9,24 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::direct::handover::{OVERDUE, SealedKey};
-use super::lease::Lease;
 use crate::clock::{Moment, nap};
 use crate::engine::messages::{Cause, Deletion, End, News, PlaceId, Wish};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
+use crate::session::direct::handover::{OVERDUE, SealedKey};
+use crate::session::lease::Lease;
 
 /// How often a guard asks why its key is gone. The reason is known after the next renewal, or after half a second.
 const REASON_TICK: Duration = Duration::from_millis(20);
 
 pub(crate) struct PlaceView {
-    pub(super) id: PlaceId,
+    pub(crate) id: PlaceId,
     pub(crate) key: Key,
     pub(crate) wish: Arc<Wish>,
     pub(crate) lease: Arc<Lease>,
-    pub(super) taken: Instant,
-    pub(super) status: Mutex<Status>,
-    pub(super) changed: Notify,
+    pub(crate) taken: Instant,
+    pub(crate) status: Mutex<Status>,
+    pub(crate) changed: Notify,
 }
 
 /// How far a place has come.
@@ -48,18 +48,18 @@ pub(crate) struct Status {
     pub(crate) created: Option<Revision>,
     pub(crate) ended: Option<(End, Moment)>,
     pub(crate) deletion: Option<Deletion>,
-    pub(super) is_forgotten: bool,
+    pub(crate) is_forgotten: bool,
     /// Why its last request has failed, or why it is refused.
-    pub(super) error: Option<Box<Error>>,
+    pub(crate) error: Option<Box<Error>>,
     /// Since when etcd refuses to delete its key.
-    pub(super) refused: Option<Box<Instant>>,
-    pub(super) ahead: Option<u32>,
-    pub(super) stray: Option<Box<(Key, Revision)>>,
-    pub(super) cause: Option<Cause>,
+    pub(crate) refused: Option<Box<Instant>>,
+    pub(crate) ahead: Option<u32>,
+    pub(crate) stray: Option<Box<(Key, Revision)>>,
+    pub(crate) cause: Option<Cause>,
     /// For direct hand-over: the secret of its key, and whether it has told it.
-    pub(super) sealed: Option<Box<SealedKey>>,
-    pub(super) gave: bool,
-    pub(super) resignation: Resignation,
+    pub(crate) sealed: Option<Box<SealedKey>>,
+    pub(crate) gave: bool,
+    pub(crate) resignation: Resignation,
 }
 
 /// Whether a leader deletes its key with a transaction of its own.
@@ -73,7 +73,7 @@ pub(crate) enum Resignation {
 }
 
 impl Status {
-    pub(super) fn hear(&mut self, news: News) {
+    pub(crate) fn hear(&mut self, news: News) {
         match news {
             News::Entered { created, ahead } => {
                 (self.created, self.error) = (Some(created), None);

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::lease::Lease;
-use super::renewal::Keeper;
+use super::Keeper;
 use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::reach::warnings::Opening;
 use crate::retry;
+use crate::session::lease::Lease;
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
@@ -20,7 +20,7 @@ static TURNS: Semaphore = Semaphore::const_new(OPENING);
 
 impl Keeper {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
-    pub(super) async fn first_grant(&self, patience: Option<Duration>) -> Result<Arc<Lease>> {
+    pub(crate) async fn first_grant(&self, patience: Option<Duration>) -> Result<Arc<Lease>> {
         let (asked, opening) = (Instant::now(), Opening::begin(&self.requests.endpoints, patience));
         let (mut begun, mut earlier, mut delays) = (None, None, retry::delays());
         loop {

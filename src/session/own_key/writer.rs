@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 
-use super::Core;
-use super::lease::Lease;
 use crate::error::{Error, Verdict, verdict};
 use crate::name::Revision;
 use crate::owner::lease_of;
 use crate::retry;
+use crate::session::Core;
+use crate::session::lease::Lease;
 use etcd_client::{self, Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 
 /// A key as its last known write left it.

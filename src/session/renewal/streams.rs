@@ -11,15 +11,15 @@ use std::collections::VecDeque;
 use futures_util::future::{BoxFuture, FutureExt as _, select_all};
 use tokio::time::{sleep, timeout};
 
-use super::core::Core;
-use super::health::Health;
-use super::lease::{Lease, REASON_LIMIT};
-use super::renewal_times;
 use crate::client::requests::Requests;
 use crate::clock::{Moment, nap};
 use crate::error::{Loss, Verdict, explain, verdict};
 use crate::printable::printable;
 use crate::reach::warnings::RenewalFailure;
+use crate::session::core::Core;
+use crate::session::health::Health;
+use crate::session::lease::times;
+use crate::session::lease::{Lease, REASON_LIMIT};
 use crate::{retry, telemetry};
 use etcd_client::Error;
 
@@ -41,7 +41,7 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
     let mut pauses = delays();
     let mut streams = vec![stream(core, requests, lease, failure).boxed()];
     loop {
-        let silence = renewal_times::silence(lease.sent(), lease.ttl, streams.len());
+        let silence = times::silence(lease.sent(), lease.ttl, streams.len());
         let left = silence.map_or(lease.ttl, |silence| silence.since(Moment::now()));
         let ended = tokio::select! {
             (end, index, _) = select_all(&mut streams) => {
@@ -80,7 +80,7 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
     let mut last = Moment::now();
     let mut unanswered = VecDeque::from([last]);
     // Returns with the first reply.
-    let opened = timeout(renewal_times::patience(lease.ttl), client.keep_alive(lease.id)).await;
+    let opened = timeout(times::patience(lease.ttl), client.keep_alive(lease.id)).await;
     let (mut renewals, mut replies) = match opened {
         Err(_) => return End::Broken { why: "no reply in time".to_owned(), renewed: false },
         Ok(Err(error)) => return broken(core, requests, lease, error, false).await,
@@ -95,14 +95,14 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
         telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
         lease.renewed(sent);
         failure.set(None);
-        if Moment::now() < renewal_times::jeopardy(lease.sent(), lease.ttl) {
+        if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {
             core.set_health(Health::Safe);
         }
         loop {
             if lease.sent() > *unanswered.front().unwrap_or(&sent) {
                 return End::Overtaken;
             }
-            let due = last + renewal_times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
+            let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
             tokio::select! {
                 reply = replies.message() => match reply {
                     Err(error) => return broken(core, requests, lease, error, true).await,
