@@ -65,7 +65,7 @@ fn the_table_of_symptoms_quotes_what_the_programs_say() {
 
 #[test]
 fn every_metric_of_the_dashboard_and_the_alerts_exists() {
-    let registered = read("src/bin/tenure/serve/metrics.rs");
+    let registered = read("src/bin/tenure/commands/serve/metrics.rs");
     let of_cluster = registered.lines().filter_map(|line| {
         let (_, name) = line.split_once("register(\"").or_else(|| line.split_once("gauge(\""))?;
         Some(format!("tenure_cluster_{}", name.split('"').next()?))

@@ -13,7 +13,7 @@ use crate::args::Common;
 use crate::failure::{Failure, UNREACHABLE, USAGE};
 use crate::files;
 use crate::options::HoldOptions;
-use crate::terminal;
+use crate::process::terminal;
 
 /// How often a request may fail. A connection can break under it, and an election takes a moment.
 const TRIES: u32 = 5;

@@ -7,40 +7,19 @@
 #[cfg(not(unix))]
 compile_error!("the command needs a Unix, for process groups and signals");
 
-mod acquire;
-mod ahead;
 mod args;
-mod check;
-mod child;
+mod cluster;
+mod commands;
 mod connect;
 mod failure;
 mod files;
-mod group;
-mod held;
-mod job;
-mod kill_helper;
-mod launcher;
-mod list;
-mod listener;
-mod live;
 mod log;
-mod observe;
 mod options;
 mod output;
-mod partitions;
 /// A file of the library, which does not export it.
 #[path = "../../printable.rs"]
 mod printable;
-mod queues;
-mod reader;
-mod revoke;
-mod run;
-mod schedule;
-mod serve;
-mod signals;
-mod terminal;
-mod top;
-mod watchdog;
+mod process;
 
 use std::env;
 use std::process::ExitCode;
@@ -52,8 +31,10 @@ use rustix::process::Signal;
 use tenure::Endpoints as _;
 
 use args::{Arguments, Request};
+use commands::{acquire, group, list, observe, revoke, serve, top};
 use failure::{Exit, Failure, OTHER, USAGE};
 use output::Output;
+use process::{kill_helper, launcher, terminal};
 
 fn main() -> ExitCode {
     if let Some(code) = launcher::run_if_asked().or_else(kill_helper::run_if_asked) {

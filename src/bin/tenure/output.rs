@@ -10,10 +10,10 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tenure::{Loss, Revocation};
 
+use crate::cluster::queues;
 use crate::failure::{Exit, Failure, NO_READER};
-use crate::held::Hold;
 use crate::printable::printable;
-use crate::queues;
+use crate::process::held::Hold;
 
 /// The output format.
 #[derive(Clone, Copy, Debug)]

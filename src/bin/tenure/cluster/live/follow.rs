@@ -1,0 +1,119 @@
+//! Reads the queues once, then watches them. Reads again when the watch ends.
+
+use std::time::Duration;
+
+use tenure::etcd_client::{Error, Event, WatchResponse, WatchStream};
+use tokio::sync::mpsc::Sender;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::queues::{Sessions, Snapshot};
+use crate::cluster::reader::Reader;
+use crate::options::Scope;
+
+/// If the watch is silent for so long, it may wait for revisions that etcd has had before its history was rewound: a
+/// proxy keeps a watch open over that.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// The first and the longest pause before the next try.
+const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
+
+#[derive(Debug)]
+pub(crate) enum News {
+    Read(Snapshot),
+    Changed(Vec<Event>),
+    /// etcd cannot be reached, and why.
+    Away(String),
+    /// For each lease: how long it was granted for, and what remains; `None` if that cannot be seen.
+    Leases(Vec<(i64, Option<(Duration, Duration)>)>),
+}
+
+/// Follows `scope` from what was read at `revision` on, for as long as somebody listens.
+pub(crate) async fn follow(reader: Reader, scope: Scope, mut revision: i64, news: Sender<News>) {
+    let mut pause = PAUSES[0];
+    while !news.is_closed() {
+        let why = watch(&reader, &scope.prefix, revision, &news).await;
+        let _ = news.send(News::Away(why)).await;
+        loop {
+            sleep(pause).await;
+            match reader.all(&scope).await {
+                Ok(snapshot) => {
+                    (revision, pause) = (snapshot.revision, PAUSES[0]);
+                    let _ = news.send(News::Read(snapshot)).await;
+                    break;
+                }
+                Err(failure) => {
+                    pause = PAUSES[1].min(pause * 2);
+                    let _ = news.send(News::Away(failure.message)).await;
+                }
+            }
+            if news.is_closed() {
+                return;
+            }
+        }
+    }
+}
+
+/// Passes changes after `revision` on until that ends; returns why.
+async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>) -> String {
+    let mut queues = match reader.watch(prefix, revision).await {
+        Ok(queues) => queues,
+        Err(failure) => return failure.message,
+    };
+    // The keys of sessions tell the identities of candidates. The user may not be allowed to read them. If the first
+    // watch covers them, no second one is needed.
+    let beside = Sessions::prefix("");
+    let mut sessions = match beside.starts_with(prefix) {
+        true => None,
+        false => reader.watch(&beside, revision).await.ok(),
+    };
+    let mut known = revision;
+    loop {
+        let (response, essential) = tokio::select! {
+            response = queues.message() => (response, true),
+            response = next(&mut sessions) => (response, false),
+            () = sleep(SILENCE) => match timeout(SILENCE, reader.revision(prefix)).await {
+                Ok(Ok(reached)) if reached < known => return "the history was rewound".to_owned(),
+                Ok(Ok(_)) => continue,
+                Ok(Err(failure)) => return failure.message,
+                Err(_) => return format!("etcd at {}: no answer", reader.endpoints.join(", ")),
+            },
+        };
+        if let Ok(Some(response)) = &response {
+            known = known.max(response.header().map_or(0, |header| header.revision()));
+        }
+        let refused =
+            matches!(&response, Ok(Some(response)) if response.canceled() && response.compact_revision() == 0);
+        match events(reader, response, revision) {
+            Ok(events) if events.is_empty() => {}
+            Ok(events) => {
+                if news.send(News::Changed(events)).await.is_err() {
+                    return String::new();
+                }
+            }
+            Err(_) if refused && !essential => sessions = None,
+            Err(why) => return why,
+        }
+    }
+}
+
+async fn next(stream: &mut Option<WatchStream>) -> Result<Option<WatchResponse>, Error> {
+    match stream {
+        Some(stream) => stream.message().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// The watch starts at the revision that was read, not at the next one: if that was compacted, some versions of etcd do
+/// not report a deletion there, and no error either (etcd #18089).
+fn events(reader: &Reader, response: Result<Option<WatchResponse>, Error>, read: i64) -> Result<Vec<Event>, String> {
+    let is_new = |event: &&Event| event.kv().is_none_or(|kv| kv.mod_revision() > read);
+    match response {
+        Ok(Some(response)) if response.canceled() => Err(match response.compact_revision() {
+            0 => response.cancel_reason().to_owned(),
+            _ => "changes were missed".to_owned(),
+        }),
+        Ok(Some(response)) => Ok(response.events().iter().filter(is_new).cloned().collect()),
+        Ok(None) => Err("the watch has ended".to_owned()),
+        Err(error) => Err(reader.failure(error).message),
+    }
+}

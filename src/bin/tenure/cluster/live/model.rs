@@ -1,0 +1,262 @@
+//! The model: names, their queues, and the number of hand-offs. Plain data: changes and the time are arguments.
+
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use tenure::Waiter;
+use tenure::etcd_client::{Event, EventType, KeyValue};
+
+use crate::cluster::queues::{PARTITION, Place, Queue, Room, Sessions, Snapshot};
+
+/// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
+pub(crate) const WINDOW: Duration = Duration::from_secs(5);
+
+/// How often to ask for the remaining time of a lease.
+const LEASE_AGE: Duration = Duration::from_secs(1);
+
+/// How long an answer is kept. Within this time, each of a hundred thousand leases gets its turn.
+const LEASE_KEPT: Duration = Duration::from_secs(600);
+
+pub(crate) struct Model {
+    namespace: String,
+    /// Every key counts as an entry of a queue.
+    pub(crate) is_all_queues: bool,
+    names: BTreeMap<String, Name>,
+    pub(crate) sessions: Sessions,
+    leases: HashMap<i64, Lease>,
+    pub(crate) revision: i64,
+    /// How many holds began, of all names.
+    pub(crate) handoffs: u64,
+    /// When counting began.
+    begun: Instant,
+    now: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct Name {
+    pub(crate) queue: Queue,
+    /// The kind of the first entry. It is kept when the queue becomes empty.
+    pub(crate) kind: &'static str,
+    /// How many holds began since the name is followed.
+    pub(crate) total: u64,
+    /// When holds began, of the last [`WINDOW`].
+    handoffs: VecDeque<Instant>,
+}
+
+impl Name {
+    /// How many in the last [`WINDOW`].
+    pub(crate) fn handoffs(&self) -> usize {
+        self.handoffs.len()
+    }
+
+    /// Updates the holders after a change. Returns how many are new.
+    fn settle(&mut self) -> usize {
+        self.kind = self.queue.places().first().map_or(self.kind, Place::kind);
+        self.queue.settle()
+    }
+}
+
+/// One line of a list: a name, or all partitions of one.
+pub(crate) struct Listed<'a> {
+    /// For partitions, `NAME/*`.
+    pub(crate) name: Cow<'a, str>,
+    names: Vec<&'a Name>,
+}
+
+impl<'a> Listed<'a> {
+    pub(crate) fn kind(&self) -> &'static str {
+        self.names[0].kind
+    }
+
+    pub(crate) fn places(&self) -> impl Iterator<Item = &'a Place> {
+        self.names.iter().flat_map(|name| name.queue.places())
+    }
+
+    /// Returns the entries without a lease. Other data below a name that was a queue a moment ago does not count.
+    pub(crate) fn without_lease(&self) -> impl Iterator<Item = &'a Place> {
+        let queues = self.names.iter().map(|name| &name.queue).filter(|queue| queue.is_one());
+        queues.flat_map(Queue::places).filter(|place| place.waiter.lease() == 0)
+    }
+
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &'a Place> {
+        self.names.iter().flat_map(|name| name.queue.holders())
+    }
+
+    /// Who holds, each once.
+    pub(crate) fn identities(&self, sessions: &'a Sessions) -> impl Iterator<Item = &'a str> {
+        let mut seen = HashSet::new();
+        self.holders().map(|holder| sessions.label(holder)).filter(move |identity| seen.insert(*identity))
+    }
+
+    pub(crate) fn holding(&self) -> usize {
+        self.names.iter().map(|name| name.queue.holding()).sum()
+    }
+
+    pub(crate) fn waiting(&self) -> usize {
+        self.names.iter().map(|name| name.queue.waiting()).sum()
+    }
+
+    /// How many hand-offs there were in the last [`WINDOW`].
+    pub(crate) fn handoffs(&self) -> usize {
+        self.names.iter().map(|name| name.handoffs()).sum()
+    }
+
+    /// How many holds began since the names are followed.
+    pub(crate) fn total(&self) -> u64 {
+        self.names.iter().map(|name| name.total).sum()
+    }
+}
+
+struct Lease {
+    asked: Instant,
+    answer: Option<(Duration, Duration)>,
+}
+
+impl Model {
+    pub(crate) fn new(namespace: &str, now: Instant) -> Self {
+        Self {
+            namespace: namespace.to_owned(),
+            is_all_queues: false,
+            names: BTreeMap::new(),
+            sessions: Sessions::default(),
+            leases: HashMap::new(),
+            revision: 0,
+            handoffs: 0,
+            begun: now,
+            now,
+        }
+    }
+
+    /// Begins again with what was read. Holds that began meanwhile are not counted.
+    pub(crate) fn read(&mut self, snapshot: Snapshot) {
+        self.sessions = snapshot.sessions;
+        self.revision = snapshot.revision;
+        for name in self.names.values_mut() {
+            name.queue = Queue::new(std::mem::take(&mut name.queue.name), Vec::new());
+        }
+        for queue in snapshot.queues {
+            let name = self.names.entry(queue.name.clone()).or_default();
+            name.queue = queue;
+            name.settle();
+        }
+    }
+
+    /// Applies changes in their order. All changes of one revision are applied before the holders are found.
+    pub(crate) fn apply(&mut self, events: &[Event]) {
+        let revision = |event: &Event| event.kv().map(KeyValue::mod_revision);
+        for events in events.chunk_by(|one, next| revision(one) == revision(next)) {
+            let mut touched = BTreeSet::new();
+            for event in events {
+                touched.extend(self.take(event));
+            }
+            for name in touched {
+                if let Some(name) = self.names.get_mut(&name) {
+                    let new = name.settle();
+                    name.handoffs.extend(std::iter::repeat_n(self.now, new));
+                    name.total += new as u64;
+                    self.handoffs += new as u64;
+                }
+            }
+        }
+    }
+
+    /// Returns the name whose queue has changed.
+    fn take(&mut self, event: &Event) -> Option<String> {
+        let kv = event.kv()?;
+        self.revision = self.revision.max(kv.mod_revision());
+        let key = kv.key_str().ok()?;
+        match (Room::of(&self.namespace, kv.key())?, event.event_type()) {
+            (Room::Sessions, EventType::Put) => self.sessions.put(kv),
+            (Room::Sessions, EventType::Delete) => self.sessions.remove(key),
+            (Room::Name(name), EventType::Put) => {
+                let entry = self.names.entry(name.to_owned()).or_default();
+                if entry.queue.name.is_empty() {
+                    name.clone_into(&mut entry.queue.name);
+                }
+                entry.queue.is_declared = self.is_all_queues;
+                entry.queue.put(Place::new(Waiter::from(kv)));
+                return Some(name.to_owned());
+            }
+            (Room::Name(name), EventType::Delete) => {
+                self.names.get_mut(name)?.queue.remove(key, kv.mod_revision());
+                return Some(name.to_owned());
+            }
+        }
+        None
+    }
+
+    /// Sets the time, and forgets what is too old.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        self.now = now;
+        self.names.retain(|_, name| {
+            while name.handoffs.front().is_some_and(|at| now.duration_since(*at) > WINDOW) {
+                name.handoffs.pop_front();
+            }
+            !name.queue.places().is_empty() || !name.handoffs.is_empty()
+        });
+        self.leases.retain(|_, lease| now.duration_since(lease.asked) < LEASE_KEPT);
+    }
+
+    /// Returns the names that have entries, or had some a moment ago.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
+        self.names.values().filter(|name| name.queue.is_one() || !name.handoffs.is_empty())
+    }
+
+    /// Returns the queue of a name. It is empty if no queue has this name, also if there are other keys below it.
+    pub(crate) fn queue(&self, name: &str) -> &[Place] {
+        self.names.get(name).filter(|name| name.queue.is_one()).map_or(&[], |name| name.queue.places())
+    }
+
+    /// Returns the same names as a list shows them.
+    pub(crate) fn listed<'a>(&'a self) -> Vec<Listed<'a>> {
+        let mut lines: BTreeMap<Cow<'a, str>, Vec<&'a Name>> = BTreeMap::new();
+        for name in self.names() {
+            let line = match name.queue.name.rsplit_once('/') {
+                Some((group, _)) if name.kind == PARTITION => format!("{group}/*").into(),
+                _ => name.queue.name.as_str().into(),
+            };
+            lines.entry(line).or_default().push(name);
+        }
+        let in_order = |(name, mut names): (_, Vec<&'a Name>)| {
+            // Partition 2 comes before partition 10.
+            names.sort_by_key(|name| name.queue.name.len());
+            Listed { name, names }
+        };
+        lines.into_iter().map(in_order).collect()
+    }
+
+    /// Converts a number of hand-offs in the last [`WINDOW`] to hand-offs per second.
+    pub(crate) fn rate(&self, handoffs: usize) -> f64 {
+        // Less than a second is too short to tell a rate.
+        let counted = self.now.duration_since(self.begun).clamp(Duration::from_secs(1), WINDOW);
+        handoffs as f64 / counted.as_secs_f64()
+    }
+
+    /// How long a lease was granted for, and what remained of it when etcd last answered. Not counted down: its owner
+    /// has probably renewed it since.
+    pub(crate) fn lease(&self, lease: i64) -> Option<(Duration, Duration)> {
+        self.leases.get(&lease)?.answer
+    }
+
+    /// Returns the leases to ask for next, at most `count`: first the unknown ones, then those with the oldest answers,
+    /// if these are older than [`LEASE_AGE`].
+    pub(crate) fn due(&self, wanted: impl IntoIterator<Item = i64>, count: usize) -> Vec<i64> {
+        let age =
+            |lease: &i64| self.leases.get(lease).map_or(Duration::MAX, |known| self.now.duration_since(known.asked));
+        let mut seen = HashSet::from([0]);
+        let mut due: Vec<i64> =
+            wanted.into_iter().filter(|lease| seen.insert(*lease) && age(lease) > LEASE_AGE).collect();
+        due.sort_by_key(|lease| Reverse(age(lease)));
+        due.truncate(count);
+        due
+    }
+
+    pub(crate) fn learn(&mut self, lease: i64, answer: Option<(Duration, Duration)>) {
+        self.leases.insert(lease, Lease { asked: self.now, answer });
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,158 @@
+//! Reads keys from etcd, with retries.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tenure::etcd_client::{
+    Client, Error, GetOptions, GetResponse, KeyValue, ResponseHeader, WatchOptions, WatchStream,
+};
+use tenure::{Viewer, Waiter};
+
+use super::queues::{Place, Queue, Room, Sessions, Snapshot};
+use crate::args::Common;
+use crate::connect;
+use crate::failure::{Failure, UNREACHABLE};
+use crate::options::Scope;
+
+/// How many keys a request asks for.
+const PAGE: i64 = 5_000;
+
+/// The largest reply that is accepted, as large as etcd sends any: proposals may have a megabyte each.
+const MAX_REPLY: usize = i32::MAX as usize;
+
+/// How many queues are read at once.
+const AT_ONCE: usize = 16;
+
+#[derive(Clone)]
+pub(crate) struct Reader {
+    client: Client,
+    viewer: Viewer,
+    /// How long an answer may take.
+    limit: Duration,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) namespace: String,
+}
+
+impl Reader {
+    pub(crate) async fn connect(common: &Common) -> Result<Self, Failure> {
+        let client = connect::client(common).await?;
+        let viewer = Viewer::new(client.clone()).namespace(&common.namespace);
+        let (limit, endpoints, namespace) =
+            (common.command_timeout, common.endpoints.clone(), common.namespace.clone());
+        Ok(Self { client, viewer, limit, endpoints, namespace })
+    }
+
+    /// Returns all queues in the scope. Directories of other keys are counted only.
+    pub(crate) async fn all(&self, Scope { prefix, all }: &Scope) -> Result<Snapshot, Failure> {
+        let (keys, revision) = self.range(&format!("{}{prefix}", self.namespace), Values::Leave).await?;
+        let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
+        for kv in &keys {
+            if let Some(Room::Name(name)) = Room::of(&self.namespace, kv.key()) {
+                places.entry(name).or_default().push(Place::new(Waiter::from(kv)));
+            }
+        }
+        let queues = places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places));
+        let read = |queue: Queue| async {
+            if *all {
+                self.queue(queue.name).await.map(Queue::declared)
+            } else if queue.is_one() {
+                self.queue(queue.name).await
+            } else {
+                Ok(queue)
+            }
+        };
+        let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
+        Ok(Snapshot { revision, queues, sessions: self.sessions().await })
+    }
+
+    /// The queue of one name, which may be empty.
+    pub(crate) async fn queue(&self, name: String) -> Result<Queue, Failure> {
+        let queue = self.viewer.queue(&name).await.map_err(|error| match Failure::of(&name, &error) {
+            failure if failure.code == UNREACHABLE => Failure::of_cluster(&self.endpoints, error),
+            failure => failure,
+        })?;
+        Ok(Queue::new(name, queue.into_iter().map(Place::new).collect()))
+    }
+
+    pub(crate) async fn sessions(&self) -> Sessions {
+        let found = self.range(&Sessions::prefix(&self.namespace), Values::Bring).await;
+        found.map_or_else(|_| Sessions::default(), |(kvs, _)| Sessions::new(&kvs))
+    }
+
+    /// Returns the TTL of a lease and the remaining time, or `None` if the lease is gone or the user may not read it.
+    pub(crate) async fn lease(&self, lease: i64) -> Result<Option<(Duration, Duration)>, Failure> {
+        let reply = match self.answer(async |mut client| client.lease_time_to_live(lease, None).await).await {
+            Ok(reply) => reply,
+            Err(failure) if failure.code == UNREACHABLE => return Err(failure),
+            Err(_) => return Ok(None),
+        };
+        let seconds = |seconds: i64| u64::try_from(seconds).map(Duration::from_secs).ok();
+        Ok(seconds(reply.granted_ttl()).zip(seconds(reply.ttl())))
+    }
+
+    /// The revision that the cluster has reached, for whoever may read `prefix`.
+    pub(crate) async fn revision(&self, prefix: &str) -> Result<i64, Failure> {
+        let (key, _) = range_of(&format!("{}{prefix}", self.namespace));
+        let (key, options) = (key.as_slice(), &GetOptions::new().with_count_only());
+        let reply = self.answer(async |mut client| client.get(key, Some(options.clone())).await).await?;
+        Ok(reply.header().map_or(0, ResponseHeader::revision))
+    }
+
+    /// All changes from `revision` on of keys that begin with `prefix`, in the namespace.
+    pub(crate) async fn watch(&self, prefix: &str, revision: i64) -> Result<WatchStream, Failure> {
+        let (from, end) = range_of(&format!("{}{prefix}", self.namespace));
+        let options = WatchOptions::new().with_range(end).with_start_revision(revision);
+        let watch = self.client.watch_client().max_decoding_message_size(MAX_REPLY).watch(from, Some(options)).await;
+        watch.map_err(|error| self.failure(error))
+    }
+
+    pub(crate) fn failure(&self, error: Error) -> Failure {
+        Failure::of_client(&self.endpoints, error)
+    }
+
+    /// Reads all keys that begin with `prefix`, in several requests but at one revision. Also returns this revision.
+    async fn range(&self, prefix: &str, values: Values) -> Result<(Vec<KeyValue>, i64), Failure> {
+        let (mut from, end) = range_of(prefix);
+        let (mut revision, mut found) = (0, Vec::new());
+        loop {
+            let options = GetOptions::new().with_range(end.clone()).with_limit(PAGE).with_revision(revision);
+            let options = &if values == Values::Leave { options.with_keys_only() } else { options };
+            let key = from.as_slice();
+            let mut reply: GetResponse = self
+                .answer(async |client| {
+                    let mut kv = client.kv_client().max_decoding_message_size(MAX_REPLY);
+                    kv.get(key, Some(options.clone())).await
+                })
+                .await?;
+            let more = reply.more();
+            if revision == 0 {
+                revision = reply.header().map_or(0, ResponseHeader::revision);
+            }
+            found.append(&mut reply.take_kvs());
+            match found.last().filter(|_| more) {
+                Some(last) => from = [last.key(), &[0]].concat(),
+                None => return Ok((found, revision)),
+            }
+        }
+    }
+
+    async fn answer<T>(&self, send: impl AsyncFn(Client) -> Result<T, Error>) -> Result<T, Failure> {
+        connect::answer(&self.endpoints, self.limit, async || send(self.client.clone()).await).await
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    Bring,
+    Leave,
+}
+
+/// Returns the first key that can begin with `prefix`, and the first key after all of these. As an end, `\0` means that
+/// there is no key after them.
+fn range_of(prefix: &str) -> (Vec<u8>, Vec<u8>) {
+    let prefix = prefix.as_bytes();
+    let kept = prefix.iter().rposition(|byte| *byte < u8::MAX);
+    let end = kept.map_or(vec![0], |last| [&prefix[..last], &[prefix[last] + 1]].concat());
+    (if prefix.is_empty() { vec![0] } else { prefix.to_vec() }, end)
+}

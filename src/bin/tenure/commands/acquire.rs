@@ -1,0 +1,297 @@
+//! `tenure lock`, `tenure elect` and `tenure once`: wait for a hold, and keep it.
+
+use std::io::{IsTerminal as _, stderr};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tenure::{Error, Result, Session};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::ahead::ahead;
+use super::check::Check;
+use super::schedule;
+use crate::args::{Common, Elect, Lock, MIN_TTL_OF_COMMAND, Once};
+use crate::connect;
+use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
+use crate::options::{HoldOptions, OnRevocation, Patience};
+use crate::output::{HoldEvent, Output, describe};
+use crate::process::held::Hold;
+use crate::process::run;
+use crate::process::signals::{FORWARDED, Signals};
+use crate::process::terminal;
+
+/// If the wait takes longer, a message says who holds the lock: soon at a terminal, later in a log.
+const LONG_AT_TERMINAL: Duration = Duration::from_secs(1);
+const LONG: Duration = Duration::from_secs(5);
+
+/// The time that etcd has to answer, even if the user has set a shorter limit.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// How long this may take to find words when the limit has passed.
+const LATER: Duration = Duration::from_millis(200);
+
+pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
+    let Lock { name, shared, permits, count, number, direct, patience: Patience { now, timeout }, options } = lock;
+    let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
+        if let Some(count) = number {
+            let pool = session.numbers(&name, count);
+            let number = match timeout {
+                _ if now => pool.try_take().await?,
+                Some(limit) => pool.try_take_for(limit).await?,
+                None => Some(pool.take().await?),
+            };
+            return Ok(number.map_or(Waited::NotFree, |number| Waited::Held(Hold::Number(number))));
+        }
+        let guard = if let Some(permits) = permits {
+            let semaphore = session.semaphore(&name, permits);
+            match timeout {
+                _ if now => semaphore.try_acquire_many(count).await?,
+                Some(limit) => semaphore.try_acquire_many_for(count, limit).await?,
+                None => Some(semaphore.acquire_many(count).await?),
+            }
+        } else if shared {
+            let lock = session.rwlock(&name);
+            match timeout {
+                _ if now => lock.try_read().await?,
+                Some(limit) => lock.try_read_for(limit).await?,
+                None => Some(lock.read().await?),
+            }
+        } else {
+            let mutex = session.mutex(&name);
+            match timeout {
+                _ if now => mutex.try_lock().await?,
+                Some(limit) => mutex.try_lock_for(limit).await?,
+                None => Some(mutex.lock().await?),
+            }
+        };
+        Ok(guard.map_or(Waited::NotFree, |guard| Waited::Held(Hold::Lock(guard))))
+    };
+    keep(common, &options, direct, Wish { numbers: number, ..Wish::new(&name, timeout) }, acquire, output).await
+}
+
+pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
+    let Elect { name, value, check: address, patience: Patience { now, timeout }, options } = elect;
+    let check = Check::default();
+    if let Some(address) = address {
+        check.clone().listen(address, output).await?;
+    }
+    let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
+        let (election, value) = (session.election(&name), value.as_str());
+        let term = match timeout {
+            _ if now => election.try_campaign(value).await?,
+            Some(limit) => election.try_campaign_for(value, limit).await?,
+            None => Some(election.campaign(value).await?),
+        };
+        let term = term.inspect(|term| check.elected(term));
+        Ok(term.map_or(Waited::NotFree, |term| Waited::Held(Hold::Leadership(term))))
+    };
+    keep(common, &options, None, Wish::new(&name, timeout), acquire, output).await
+}
+
+pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<Exit, Failure> {
+    let Once { name, slot, every, again, at_most_once, keep: memory, options } = once;
+    if options.command.is_empty() {
+        return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
+    }
+    let job = |session: &Session| {
+        let job = session.once(&name);
+        let job = if let Some(memory) = memory { job.keep(memory) } else { job };
+        if at_most_once { job.at_most_once() } else { job }
+    };
+    if let Some(period) = every {
+        let follow = async |session: &Session, signals: &mut Signals| {
+            schedule::follow(session, job(session).claim_every(period)?, &options, signals, output).await
+        };
+        return in_session(common, &options, None, &Wish::new(&name, None), follow).await;
+    }
+    let slot = slot.expect("the command line has a slot or a period");
+    let acquire = async |session: Session, _| -> Result<Waited> {
+        let job = job(&session);
+        if again {
+            job.forget(&slot).await?;
+        }
+        Ok(job.claim(&slot).await?.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
+    };
+    keep(common, &options, None, Wish::new(&name, None), acquire, output).await
+}
+
+/// What to wait for, and for how long.
+struct Wish<'a> {
+    name: &'a str,
+    /// How many numbers there are, if it is for one of them.
+    numbers: Option<u32>,
+    limit: Option<Duration>,
+    begun: Instant,
+}
+
+impl<'a> Wish<'a> {
+    fn new(name: &'a str, limit: Option<Duration>) -> Self {
+        Self { name, numbers: None, limit, begun: Instant::now() }
+    }
+
+    /// Says what is in the way, after a colon.
+    async fn obstacle(&self, session: &Session) -> String {
+        match self.numbers {
+            Some(count) => format!(": all {count} numbers are taken, or others wait for one"),
+            None => ahead(session, self.name).await,
+        }
+    }
+
+    /// Returns how long to wait from now on.
+    fn remaining(&self) -> Option<Duration> {
+        self.limit.map(|limit| limit.saturating_sub(self.begun.elapsed()))
+    }
+
+    /// Returns how long etcd may take to answer: in all a second at least, even if the limit is shorter.
+    fn patience(&self) -> Duration {
+        self.limit.map_or(Duration::MAX, |limit| limit.max(ANSWER).saturating_sub(self.begun.elapsed()))
+    }
+}
+
+/// How a wait ended.
+enum Waited {
+    Held(Hold),
+    NotFree,
+    /// The slot of the job has run before.
+    HasRun,
+}
+
+/// Gets the hold, and keeps it while the command runs or until Ctrl-C.
+async fn keep(
+    common: &Common,
+    options: &HoldOptions,
+    direct: Option<String>,
+    wish: Wish<'_>,
+    acquire: impl AsyncFnOnce(Session, Option<Duration>) -> Result<Waited>,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let work = async |session: &Session, signals: &mut Signals| {
+        let waited = tokio::select! {
+            // What arrived before the command began is not for the command.
+            biased;
+            signal = signals.ending() => Err(signal),
+            // The limit of the call itself comes first, and knows more.
+            hold = timeout(wish.patience().saturating_add(2 * LATER), wait(session, options, &wish, acquire, output)) => {
+                Ok(hold.unwrap_or_else(|_| Err(no_answer(common))))
+            }
+        };
+        match waited {
+            Ok(Ok(None)) => Ok(Exit::SUCCESS),
+            Ok(Ok(Some(hold))) if options.command.is_empty() => until_interrupted(hold, options, signals, output).await,
+            Ok(Ok(Some(hold))) => run::command(session, hold, options, signals, output).await,
+            Ok(Err(failure)) => Err(failure),
+            Err(signal) => Ok(Exit::by(signal)),
+        }
+    };
+    in_session(common, options, direct, &wish, work).await
+}
+
+fn no_answer(common: &Common) -> Failure {
+    Failure::of_cluster(&common.endpoints, Error::Unknown)
+}
+
+/// Opens a session for `work`, and closes it afterwards. If etcd can be reached, no key and no lease is left.
+async fn in_session(
+    common: &Common,
+    options: &HoldOptions,
+    direct: Option<String>,
+    wish: &Wish<'_>,
+    work: impl AsyncFnOnce(&Session, &mut Signals) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    if !options.command.is_empty() && options.ttl < MIN_TTL_OF_COMMAND {
+        let reason = "--ttl must be 3s or more with a command, so that there is time between SIGTERM and SIGKILL";
+        return Err(Failure::new(USAGE, reason));
+    }
+    let mut signals = Signals::listen(&FORWARDED)?;
+    let session = tokio::select! {
+        session = timeout(wish.patience(), connect::session(common, options, direct)) => session.map_err(|_| no_answer(common))??,
+        signal = signals.ending() => return Ok(Exit::by(signal)),
+    };
+    let mut ended = work(&session, &mut signals).await;
+    // A lost hold has nothing to release. After a time limit, the caller waits for the answer. So this does not wait long.
+    let is_over = wish.limit.is_some() && ended.is_err() || matches!(ended, Ok(Exit::Code(LOST)));
+    let limit = if is_over { Duration::from_millis(500) } else { Duration::MAX };
+    tokio::select! {
+        _ = timeout(limit, session.close()) => {}
+        // After a second signal, end at once. The lease expires by itself.
+        signal = signals.ending() => ended = ended.map(|exit| exit.interrupted_by(signal)),
+    }
+    if signals.only_command_interrupted() {
+        terminal::signal_group(Signal::INT);
+    }
+    ended
+}
+
+async fn wait(
+    session: &Session,
+    options: &HoldOptions,
+    wish: &Wish<'_>,
+    acquire: impl AsyncFnOnce(Session, Option<Duration>) -> Result<Waited>,
+    output: Output,
+) -> Result<Option<Hold>, Failure> {
+    let name = wish.name;
+    let telling = async {
+        if !options.quiet {
+            sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG }).await;
+            output.note(format_args!("{name}: waiting{}", wish.obstacle(session).await));
+        }
+        std::future::pending().await
+    };
+    let waited = tokio::select! {
+        waited = acquire(session.clone(), wish.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
+        () = telling => unreachable!("it never completes"),
+    };
+    match waited {
+        Waited::Held(hold) => {
+            hold.safe(session).await.map_err(|loss| Failure::of(name, &loss.into()))?;
+            let aside = !options.command.is_empty();
+            output.hold(HoldEvent::Held, &hold, aside);
+            Ok(Some(hold))
+        }
+        Waited::HasRun => {
+            if !options.quiet {
+                output.note(format_args!("{name}: skipped: this slot has run before; --again repeats it"));
+            }
+            Ok(None)
+        }
+        Waited::NotFree => {
+            let limit = wish.limit.map(|limit| format!(" within {}", humantime::format_duration(limit)));
+            let ahead =
+                timeout(if limit.is_some() { LATER } else { ANSWER }, wish.obstacle(session)).await.unwrap_or_default();
+            Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))
+        }
+    }
+}
+
+/// Holds without a command, until Ctrl-C.
+async fn until_interrupted(
+    hold: Hold,
+    options: &HoldOptions,
+    signals: &mut Signals,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let told_to_let_go = async {
+        output.revocation(&hold, &hold.revocation_requested().await);
+        if options.on_revocation == OnRevocation::Ignore {
+            std::future::pending().await
+        }
+    };
+    let lost = tokio::select! {
+        loss = hold.lost() => Some(loss),
+        _ = signals.ending() => None,
+        () = told_to_let_go => None,
+    };
+    if let Some(loss) = lost {
+        output.hold(HoldEvent::Lost(loss), &hold, false);
+        return Ok(Exit::Code(LOST));
+    }
+    let (name, (text, object)) = (hold.name().to_owned(), describe(HoldEvent::Released, &hold));
+    tokio::select! {
+        result = hold.release(0) => result.map_err(|error| Failure::of(&name, &error))?,
+        // A second signal ends this at once.
+        signal = signals.ending() => return Ok(Exit::by(signal)),
+    }
+    // Nobody may read it any more.
+    let _ = output.line(text, &object);
+    Ok(Exit::SUCCESS)
+}

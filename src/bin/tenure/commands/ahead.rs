@@ -1,0 +1,33 @@
+//! Says whom a command waits for.
+
+use tenure::{Kind, Session};
+
+use crate::cluster::queues::{Place, Queue};
+
+/// How many holders, and how many waiters, are named.
+const NAMED: usize = 3;
+
+/// Returns who holds `name` and who is ahead of this session, after a colon. Returns nothing if etcd does not tell.
+pub(crate) async fn ahead(session: &Session, name: &str) -> String {
+    let mut entries = session.mutex(name).queue().await.unwrap_or_default();
+    if entries.first().is_some_and(|first| first.kind() == Some(Kind::Election)) {
+        // The identity of a candidate is not in its key.
+        entries = session.election(name).candidates().await.unwrap_or(entries);
+    }
+    let ahead = entries.into_iter().take_while(|entry| entry.lease() != session.lease_id());
+    let queue = Queue::new(name.to_owned(), ahead.map(Place::new).collect()).declared();
+    let owned = queue.places().iter().filter(|place| place.waiter.lease() != 0);
+    let (holders, waiters): (Vec<_>, _) = owned.partition(|place| place.holds);
+    let parts = [named("held by", &holders), named("waiting ahead:", &waiters), queue.warning()];
+    let parts: Vec<_> = parts.into_iter().flatten().collect();
+    if parts.is_empty() { String::new() } else { format!(": {}", parts.join("; ")) }
+}
+
+fn named(role: &str, places: &[&Place]) -> Option<String> {
+    let first = places.iter().take(NAMED).map(|place| place.waiter.identity()).collect::<Vec<_>>().join(", ");
+    match places.len() {
+        0 => None,
+        1..=NAMED => Some(format!("{role} {first}")),
+        all => Some(format!("{role} {first} and {} more", all - NAMED)),
+    }
+}

@@ -1,0 +1,42 @@
+//! `tenure elect --check`: tells a load balancer whether this process leads.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use axum::Router;
+use axum::http::StatusCode;
+use futures_util::FutureExt as _;
+use serde_json::json;
+use tenure::{Leadership, Lost};
+
+use super::listener::LimitedListener;
+use crate::failure::Failure;
+use crate::output::Output;
+
+/// The end of the term, once there is one.
+#[derive(Clone, Default)]
+pub(crate) struct Check(Arc<OnceLock<Lost>>);
+
+impl Check {
+    /// Answers every method and path until the process ends. By default, HAProxy sends `OPTIONS /`.
+    pub(crate) async fn listen(self, address: SocketAddr, output: Output) -> Result<(), Failure> {
+        let (listener, address) = LimitedListener::bind(address).await?;
+        let object = json!({ "event": "serving", "address": address.to_string() });
+        output.aside(format_args!("tenure: answering checks at http://{address}/"), &object);
+        tokio::spawn(axum::serve(listener, Router::new().fallback(async move || self.answer())).into_future());
+        Ok(())
+    }
+
+    pub(crate) fn elected(&self, term: &Leadership) {
+        self.0.get_or_init(|| term.lost());
+    }
+
+    /// Polls for every request, which reads the clock: a process that was paused does not answer from memory.
+    fn answer(&self) -> (StatusCode, &'static str) {
+        if self.0.get().is_some_and(|lost| lost.clone().now_or_never().is_none()) {
+            (StatusCode::OK, "leader\n")
+        } else {
+            (StatusCode::SERVICE_UNAVAILABLE, "not the leader\n")
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! `tenure ls` and `tenure show`.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use crate::args::Common;
+use crate::cluster::live::model::Model;
+use crate::cluster::queues::{Place, Queue, Sessions};
+use crate::cluster::reader::Reader;
+use crate::failure::{Exit, Failure};
+use crate::options::Scope;
+use crate::output::{Output, Table, base64_unless_text, with_field};
+
+/// If a lease lives for so long, a crash of its owner blocks everybody behind it for hours.
+const LONG: Duration = Duration::from_secs(3_600);
+
+pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result<Exit, Failure> {
+    let reader = Reader::connect(common).await?;
+    let mut model = Model::new(&reader.namespace, Instant::now());
+    model.read(reader.all(scope).await?);
+    let mut table = Table::new(["NAME", "KIND", "HOLDERS", "WAITING", "HELD BY"]);
+    for listed in model.listed() {
+        let by = listed.identities(&model.sessions).collect::<Vec<_>>().join(" ");
+        let (holding, waiting) = (listed.holding().to_string(), listed.waiting().to_string());
+        table.line([listed.name.to_string(), listed.kind().to_owned(), holding, waiting, by]);
+        if let Some(warning) = listed.without_lease().find_map(Place::warning) {
+            output.note(format_args!("{}: {warning}", listed.name));
+        }
+    }
+    // A program gets every partition.
+    queues(&model).into_iter().for_each(|queue| table.object(queue));
+    output.table(&table)
+}
+
+pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
+    let reader = Reader::connect(common).await?;
+    let (mut queue, sessions) = (reader.queue(name.to_owned()).await?, reader.sessions().await);
+    // etcdctl lists a queue by its prefix, so people add the slash.
+    if let Some(short) = name.strip_suffix('/').filter(|_| queue.places().is_empty())
+        && let Ok(other) = reader.queue(short.to_owned()).await
+        && !other.places().is_empty()
+    {
+        output.note(format_args!("{name}: nobody holds it and nobody waits; showing {short}"));
+        queue = other;
+    }
+    let queue = queue.declared();
+    if let Some(warning) = queue.warning() {
+        output.note(format_args!("{}: {warning}", queue.name));
+    }
+    let mut table = Table::new(["", "IDENTITY", "KIND", "TOKEN", "SINCE", "LEASE", "REMAINING", "VALUE"]);
+    for place in queue.places() {
+        let lease = match place.waiter.lease() {
+            0 => None,
+            lease => reader.lease(lease).await?,
+        };
+        let since = place.waiter.since().map(|since| humantime::format_rfc3339_seconds(since).to_string());
+        let remaining = match (place.waiter.lease(), lease) {
+            (0, _) => Some("never expires".to_owned()),
+            // Whoever reads this should not have to count the digits.
+            (_, Some((_, left))) if left >= LONG => Some(format!("{}h: long lease", left.as_secs().div_ceil(3_600))),
+            (_, lease) => lease.map(|(granted, left)| format!("{}s of {}s", left.as_secs(), granted.as_secs())),
+        };
+        let dash = || "-".to_owned();
+        table.row(
+            [
+                if place.holds { "*" } else { "" }.to_owned(),
+                sessions.label(place).to_owned(),
+                place.wish(),
+                place.waiter.token().to_string(),
+                since.unwrap_or_else(dash),
+                format!("{:x}", place.waiter.lease()),
+                remaining.unwrap_or_else(dash),
+                place.value.clone().unwrap_or_default(),
+            ],
+            object(place, &sessions, lease),
+        );
+    }
+    if queue.places().is_empty() {
+        output.note(format_args!("{name}: nobody holds it and nobody waits"));
+    }
+    output.table(&table)
+}
+
+/// All names, each with everybody in its queue.
+pub(crate) fn queues(model: &Model) -> Vec<Value> {
+    let queues = model.names().map(|name| &name.queue).filter(|queue| queue.is_one());
+    let of_queue = |queue: &Queue| {
+        let places = queue.places().iter().map(|place| object(place, &model.sessions, None)).collect::<Vec<_>>();
+        json!({ "name": queue.name, "kind": queue.kind(), "queue": places })
+    };
+    queues.map(of_queue).collect()
+}
+
+/// One entry of a queue, with its lease if that is known.
+pub(crate) fn object(place: &Place, sessions: &Sessions, lease: Option<(Duration, Duration)>) -> Value {
+    let waiter = &place.waiter;
+    let since = waiter.since().and_then(|since| since.duration_since(UNIX_EPOCH).ok());
+    let object = json!({
+        "holds": place.holds,
+        "identity": sessions.identity(place),
+        "kind": place.kind(),
+        "key": waiter.key(),
+        "token": i64::from(waiter.token()),
+        "since": since.map(|since| since.as_secs()),
+        "lease": format!("{:x}", waiter.lease()),
+        "ttl": lease.map(|(granted, _)| granted.as_secs()),
+        "remaining": lease.map(|(_, remaining)| remaining.as_secs()),
+        "permits": waiter.permits(),
+        "capacity": waiter.capacity(),
+        "value": place.value,
+    });
+    let object = with_field(object, "remove", place.removal());
+    with_field(object, "value_base64", base64_unless_text(waiter.value()).filter(|_| place.value.is_some()))
+}

@@ -1,0 +1,42 @@
+//! `tenure observe`.
+
+use serde_json::json;
+use tenure::{Observation, Viewer};
+use tokio_stream::StreamExt as _;
+
+use crate::args::Common;
+use crate::connect;
+use crate::failure::{Exit, Failure, OTHER};
+use crate::output::{Output, base64_unless_text, with_field};
+use crate::process::signals::{ENDING, Signals};
+
+pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen(&ENDING)?;
+    let following = async {
+        let failed = |error| Failure::of(name, &error);
+        let viewer = Viewer::new(connect::client(common).await?).namespace(&common.namespace);
+        // An observer waits for an etcd that is away. One that was never there is an error.
+        let there = viewer.leader(name).await;
+        there.map_err(|error| Failure::of(&common.endpoints.join(", "), &error))?;
+        let mut seen = viewer.observe(name).await.map_err(failed)?;
+        while let Some(seen) = seen.next().await {
+            match seen.map_err(failed)? {
+                Observation::Leader(leader) => {
+                    let (value, token) = (String::from_utf8_lossy(leader.value()), leader.token());
+                    let object = json!({
+                        "event": "leader", "name": name, "value": value, "key": leader.key(),
+                        "token": i64::from(token), "lease": format!("{:x}", leader.lease()),
+                    });
+                    let object = with_field(object, "value_base64", base64_unless_text(leader.value()));
+                    output.line(format_args!("leader {name} token {token}: {value}"), &object)?;
+                }
+                _ => output.line(format_args!("vacant {name}"), &json!({ "event": "vacant", "name": name }))?,
+            }
+        }
+        Err(Failure::new(OTHER, format_args!("{name}: the observation has ended")))
+    };
+    tokio::select! {
+        ended = following => ended,
+        signal = signals.next() => Ok(Exit::by(signal)),
+    }
+}

@@ -1,0 +1,51 @@
+//! `tenure once --every`: runs the command for each slot that this machine gets.
+
+use rustix::process::Signal;
+use tenure::{Schedule, Session};
+
+use crate::failure::{Exit, Failure};
+use crate::options::HoldOptions;
+use crate::output::{HoldEvent, Output};
+use crate::process::held::Hold;
+use crate::process::run;
+use crate::process::signals::Signals;
+
+/// Runs until a signal ends it. A command that fails or loses its lock does not.
+pub(crate) async fn follow(
+    session: &Session,
+    mut schedule: Schedule<'_>,
+    options: &HoldOptions,
+    signals: &mut Signals,
+    output: Output,
+) -> Result<Exit, Failure> {
+    loop {
+        let (slot, hold) = tokio::select! {
+            biased;
+            signal = signals.ending() => return Ok(Exit::by(signal)),
+            next = next(session, &mut schedule) => next?,
+        };
+        let name = hold.name().to_owned();
+        output.hold(HoldEvent::Held, &hold, true);
+        match run::command(session, hold, options, signals, output).await {
+            Ok(Exit::SUCCESS) => {}
+            Ok(exit) => output.note(format_args!("{name}: slot {slot} has failed with exit code {}", exit.code())),
+            Err(failure) => output.note(format_args!("{} (slot {slot})", failure.message)),
+        }
+        if let Some(signal) = signals.told_to_end.or(signals.command_interrupted.then_some(Signal::INT)) {
+            return Ok(Exit::by(signal));
+        }
+        // A signal that is noticed late ends the schedule, too.
+        signals.command_ended = None;
+    }
+}
+
+/// Waits for a slot that can begin. Returns its name and its hold.
+async fn next(session: &Session, schedule: &mut Schedule<'_>) -> tenure::Result<(String, Hold)> {
+    loop {
+        let (_, slot) = schedule.next().await?.expect("a period has no last slot");
+        let (slot, hold) = (slot.id().to_owned(), Hold::Slot(slot));
+        if hold.safe(session).await.is_ok() {
+            return Ok((slot, hold));
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! `tenure serve`: names, holders and waiters in a browser, and as metrics.
+//!
+//! One task keeps a model of the queues in etcd, and publishes what the pages show. The pages read only that. So a
+//! visitor does not cause requests to etcd.
+
+mod metrics;
+mod pages;
+mod summary;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, watch};
+use tokio::task::LocalSet;
+use tokio::time::{MissedTickBehavior, interval};
+
+use self::pages::Question;
+use self::summary::{Shown, Summary};
+use super::list::{object, queues};
+use super::listener::LimitedListener;
+use crate::args::{Common, Serve};
+use crate::cluster::live::Live;
+use crate::cluster::partitions::of_group;
+use crate::failure::{Exit, Failure};
+use crate::output::Output;
+use crate::process::signals::{ENDING, Signals};
+
+/// How often there is something new to show, at most.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// How often a lease is asked for, at most.
+const ASK_PERIOD: Duration = Duration::from_millis(50);
+
+pub(crate) async fn serve(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
+    // What follows etcd runs beside the server, and ends with it.
+    LocalSet::new().run_until(run(common, serve, output)).await
+}
+
+async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen(&ENDING)?;
+    let (listener, address) = LimitedListener::bind(serve.listen).await?;
+    let mut live = tokio::select! {
+        live = Live::start(common, &serve.scope) => live?,
+        signal = signals.next() => return Ok(Exit::by(signal)),
+    };
+    if !address.ip().is_loopback() {
+        output.note(format_args!(
+            "there is no authentication: whoever reaches {address} can read all names, holders and values"
+        ));
+    }
+    output.line(format_args!("http://{address}/"), &json!({ "event": "serving", "address": address.to_string() }))?;
+
+    let (publisher, shown) = watch::channel(Arc::new(Shown::default()));
+    let (questions, mut asked) = mpsc::channel(16);
+    let mut summary = Summary::new();
+    publisher.send_replace(show(&mut summary, &mut live));
+    let prefix = format!("{}{}", common.namespace, serve.scope.prefix);
+    let server =
+        tokio::spawn(axum::serve(listener, pages::routes(address.ip(), prefix, shown, questions)).into_future());
+    let (mut periods, mut asks) = (interval(PERIOD), interval(ASK_PERIOD));
+    periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    asks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            _ = signals.next() => {
+                server.abort();
+                return Ok(Exit::SUCCESS);
+            }
+            _ = periods.tick() => {
+                publisher.send_replace(show(&mut summary, &mut live));
+                // However long that took, etcd is heard before the next time.
+                periods.reset();
+            }
+            _ = asks.tick() => {
+                let holders = live.model.names().flat_map(|name| name.queue.holders());
+                let leases: Vec<i64> = holders.map(|holder| holder.waiter.lease()).collect();
+                live.ask(leases);
+            }
+            Some(question) = asked.recv() => answer(question, &live),
+            () = live.hear() => {}
+        }
+    }
+}
+
+fn show(summary: &mut Summary, live: &mut Live) -> Arc<Shown> {
+    live.model.tick(std::time::Instant::now());
+    let away = live.away.as_ref().map(|(why, _)| why.as_str());
+    Arc::new(summary.show(&live.model, away, SystemTime::now()))
+}
+
+/// In the JSON of `tenure ls`, `tenure show`, `tenure members` and `tenure partitions`.
+fn answer(question: Question, live: &Live) {
+    let model = &live.model;
+    let (answer, value): (_, Value) = match question {
+        Question::Queues(answer) => (answer, queues(model).into()),
+        Question::Queue(name, answer) => {
+            let entry = |place| object(place, &model.sessions, model.lease(place.waiter.lease()));
+            (answer, model.queue(&name).iter().map(entry).collect())
+        }
+        Question::Group(name, answer) => (answer, of_group(model, &name)),
+    };
+    // Whoever asked may be gone.
+    let _ = answer.send(value);
+}

@@ -1,0 +1,174 @@
+//! `tenure top`: shows names, holders and waiters live.
+//!
+//! One task follows etcd and updates a model in memory. The visible part of the model is drawn.
+
+mod screen;
+mod view;
+
+use std::env;
+use std::io::{self, IsTerminal as _, stdout};
+use std::mem::ManuallyDrop;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use crossterm::event::{Event, EventStream};
+use ratatui::DefaultTerminal;
+use serde_json::{Value, json};
+use tokio::task::LocalSet;
+use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio_stream::StreamExt as _;
+
+use self::screen::{Now, Screen};
+use self::view::View;
+use super::list::object;
+use crate::args::{Common, Top};
+use crate::cluster::live::Live;
+use crate::cluster::live::model::Name;
+use crate::failure::{Exit, Failure, USAGE};
+use crate::output::Output;
+use crate::process::signals::{ENDING, Signals};
+
+/// The shortest time between two drawings, and between two questions for a lease.
+const TICK: Duration = Duration::from_millis(50);
+
+/// The longest time between two drawings, because ages grow.
+const STILL: Duration = Duration::from_millis(500);
+
+/// In JSON.
+const PERIOD: Duration = Duration::from_secs(1);
+
+pub(crate) async fn top(common: &Common, top: Top, output: Output) -> Result<Exit, Failure> {
+    check(&top, output)?;
+    // What follows etcd runs beside the screen, and ends with it.
+    LocalSet::new().run_until(watch(common, top, output)).await
+}
+
+fn check(top: &Top, output: Output) -> Result<(), Failure> {
+    match output {
+        Output::Text if top.count.is_some() => Err(Failure::new(USAGE, "top: --count needs --json")),
+        Output::Text if !stdout().is_terminal() => {
+            Err(Failure::new(USAGE, "top: no terminal to draw on; use --json, which prints a document a second"))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn watch(common: &Common, top: Top, output: Output) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen(&ENDING)?;
+    let live = tokio::select! {
+        live = Live::start(common, &top.scope) => live?,
+        signal = signals.next() => return Ok(Exit::by(signal)),
+    };
+    match output {
+        Output::Text => show(live, &top.scope.prefix, signals).await,
+        Output::Json => print(live, top.count, signals, output).await,
+    }
+}
+
+async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit, Failure> {
+    let title = format!("tenure top {prefix}").trim_end().to_owned();
+    let title = format!("{title} @ {}", live.reader.endpoints.join(","));
+    let colour = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let (screen, mut view) = (Screen { title, colour }, View::default());
+    let mut terminal = Fullscreen::enter()?;
+    let (mut keys, mut ticks) = (EventStream::new(), ticks(TICK));
+    let (mut changed, mut drawn, mut wanted) = (true, Instant::now(), Vec::new());
+    loop {
+        let draws = tokio::select! {
+            biased;
+            signal = signals.next() => return Ok(Exit::by(signal)),
+            key = keys.next() => match key {
+                Some(Ok(Event::Key(key))) if view.key(key).is_break() => return Ok(Exit::SUCCESS),
+                // A change of the size, too.
+                Some(Ok(_)) => true,
+                Some(Err(error)) => return Err(error.into()),
+                None => return Ok(Exit::SUCCESS),
+            },
+            _ = ticks.tick() => {
+                live.ask(wanted.iter().copied());
+                changed || drawn.elapsed() >= STILL
+            }
+            () = live.hear() => {
+                changed = true;
+                false
+            }
+        };
+        if draws {
+            (changed, drawn) = (false, Instant::now());
+            live.model.tick(drawn);
+            let now = Now { wall: SystemTime::now(), instant: drawn, away: live.away.as_ref() };
+            terminal.0.draw(|frame| wanted = screen.draw(frame, &live.model, &mut view, &now))?;
+        }
+    }
+}
+
+/// Prints a document a second: `count` of them, or without end.
+async fn print(mut live: Live, count: Option<u64>, mut signals: Signals, output: Output) -> Result<Exit, Failure> {
+    let (mut periods, mut asks) = (ticks(PERIOD), ticks(TICK));
+    // The first one comes at once.
+    periods.tick().await;
+    let mut left = count;
+    while left != Some(0) {
+        tokio::select! {
+            biased;
+            signal = signals.next() => return Ok(Exit::by(signal)),
+            _ = periods.tick() => {
+                live.model.tick(Instant::now());
+                let document = document(&live);
+                output.line("", &document)?;
+                left = left.map(|left| left - 1);
+            }
+            _ = asks.tick() => {
+                let holders: Vec<_> = live.model.names().flat_map(|name| name.queue.holders()).collect();
+                let leases: Vec<_> = holders.iter().map(|place| place.waiter.lease()).collect();
+                live.ask(leases);
+            }
+            () = live.hear() => {}
+        }
+    }
+    Ok(Exit::SUCCESS)
+}
+
+fn document(live: &Live) -> Value {
+    let model = &live.model;
+    let name = |name: &Name| {
+        let holder = |place| object(place, &model.sessions, model.lease(place.waiter.lease()));
+        json!({
+            "name": name.queue.name,
+            "kind": name.kind,
+            "holders": name.queue.holders().map(holder).collect::<Vec<_>>(),
+            "waiting": name.queue.waiting(),
+            "handoffs_per_second": model.rate(name.handoffs()),
+        })
+    };
+    json!({
+        "time": SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|time| time.as_secs()),
+        "revision": model.revision,
+        "away": live.away.as_ref().map(|(why, _)| why),
+        "names": model.names().map(name).collect::<Vec<_>>(),
+    })
+}
+
+fn ticks(period: Duration) -> Interval {
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// The terminal, until this is dropped. A panic also restores it.
+///
+/// If the terminal has closed, ratatui's own `drop` and `restore` print an error on it, which panics.
+struct Fullscreen(ManuallyDrop<DefaultTerminal>);
+
+impl Fullscreen {
+    fn enter() -> io::Result<Self> {
+        let terminal = ratatui::try_init().inspect_err(|_| drop(ratatui::try_restore()))?;
+        Ok(Self(ManuallyDrop::new(terminal)))
+    }
+}
+
+impl Drop for Fullscreen {
+    fn drop(&mut self) {
+        let _ = self.0.show_cursor();
+        let _ = ratatui::try_restore();
+    }
+}

@@ -1,0 +1,80 @@
+//! The child before it becomes the command: it is this program again. It gets the terminal for the command, can make
+//! sure that the command dies with `tenure`, and reports why the command cannot be run.
+
+use std::env;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use nix::sys::signal::{self, SigSet};
+use rustix::process::{Pid, Signal, getpgrp, getpid, getppid};
+
+use super::terminal::{self, Terminal};
+use crate::failure::{LOST, NOT_EXECUTABLE, NOT_FOUND};
+use crate::printable::printable;
+
+/// Checked before the command line is parsed, so that no variable can interfere.
+const ASKED: &str = "__exec-as-child-of";
+
+/// A command that runs this very program, even if its file was replaced meanwhile.
+pub(crate) fn this_program() -> io::Result<Command> {
+    let this = if cfg!(target_os = "linux") { PathBuf::from("/proc/self/exe") } else { env::current_exe()? };
+    let mut command = Command::new(this);
+    command.arg0("tenure");
+    Ok(command)
+}
+
+/// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that started
+/// it ends.
+pub(crate) fn command(program: &[OsString], at_death: Option<Signal>) -> io::Result<Command> {
+    let mut command = this_program()?;
+    let numbers = [getpid().as_raw_nonzero().get(), at_death.map_or(0, Signal::as_raw)];
+    command.arg(ASKED).args(numbers.map(|number| number.to_string())).args(program);
+    Ok(command)
+}
+
+/// Blocks two signals in this thread, and in the processes that it starts. The child has to undo this.
+///
+/// - A background process gets SIGTTOU for taking the terminal back, or for writing to it where that is forbidden.
+/// - If SIGTSTP stopped a child before its program has started, this thread would wait for the child. Other threads
+///   still receive SIGTSTP.
+pub(crate) fn set_terminal_stops(blocked: bool) {
+    let mut stops = SigSet::empty();
+    stops.add(signal::Signal::SIGTTOU);
+    stops.add(signal::Signal::SIGTSTP);
+    let done = if blocked { stops.thread_block() } else { stops.thread_unblock() };
+    done.expect("the set and the operation are valid");
+}
+
+/// Becomes the command if this is the child; returns an exit code if it cannot.
+pub(crate) fn run_if_asked() -> Option<u8> {
+    let mut args = env::args_os().skip(1);
+    if args.next()? != ASKED {
+        return None;
+    }
+    let mut number = || args.next()?.to_str()?.parse().ok();
+    let (parent, at_death) = (number().and_then(Pid::from_raw)?, number().and_then(Signal::from_named_raw));
+    let program = args.next()?;
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::process::set_parent_process_death_signal(at_death) {
+        eprintln!("tenure: cannot tie the command to this process: {error}");
+        return Some(NOT_EXECUTABLE);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = at_death;
+    // `tenure` may have been killed before this process asked for the parent-death signal.
+    if getppid() != Some(parent) {
+        return Some(LOST);
+    }
+    if terminal::is_for_command()
+        && let Some(mut terminal) = terminal::group_of(Some(parent)).and_then(Terminal::open)
+    {
+        terminal.lend(getpgrp());
+    }
+    set_terminal_stops(false);
+    let error = Command::new(&program).args(args).exec();
+    eprintln!("tenure: {}: {error}", printable(&program.to_string_lossy()));
+    Some(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
+}

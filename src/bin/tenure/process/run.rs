@@ -1,0 +1,154 @@
+//! Runs the command while the lock is held.
+
+use std::ffi::OsString;
+use std::io;
+use std::process::ExitStatus;
+use std::sync::Arc;
+
+use rustix::process::Signal;
+use tenure::Session;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::timeout;
+
+use super::held::Hold;
+use super::job::Job;
+use super::kill_helper::KillHelper;
+use super::launcher;
+use super::signals::Signals;
+use super::watchdog::{Escalation, KILL, Watchdog, WatchdogConfig};
+use crate::cluster::queues;
+use crate::failure::{Exit, Failure, LOST, OTHER};
+use crate::options::{HoldOptions, OnRevocation};
+use crate::output::{HoldEvent, Output};
+
+pub(crate) async fn command(
+    session: &Session,
+    hold: Hold,
+    options: &HoldOptions,
+    signals: &mut Signals,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let hold = Arc::new(hold);
+    let ended = watch(session, &hold, options, signals, output).await?;
+    let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
+    let exit = ended.exit();
+    if ended.was_lost {
+        match timeout(2 * KILL, hold.lost()).await {
+            Ok(loss) => output.hold(HoldEvent::Lost(loss), &hold, true),
+            Err(_) => output.note(format_args!("{}: renewed just after the command was killed", hold.name())),
+        }
+        return Ok(exit);
+    }
+    let (name, records) = (hold.name().to_owned(), matches!(hold, Hold::Slot(_)));
+    let (why, exit) = tokio::select! {
+        biased;
+        released = hold.release(exit.code()) => match released {
+            Ok(()) => return Ok(exit),
+            Err(error) => (error.to_string(), exit),
+        },
+        signal = signals.ending() => ("interrupted".to_owned(), exit.interrupted_by(signal)),
+    };
+    if !records {
+        output.note(format_args!("{name}: the command has ended, but the lock was not released: {why}"));
+        return Ok(exit);
+    }
+    let told = "the command has ended, but this is not recorded, so the slot may run again";
+    let failure = Failure::new(LOST, format_args!("{name}: {told}: {why}"));
+    if exit == Exit::by(Signal::INT) {
+        output.failure(&failure);
+        return Ok(exit);
+    }
+    Err(failure)
+}
+
+fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Output) -> io::Result<Job<'a>> {
+    let (token, lease) = (hold.token().to_string(), queues::lease_of(hold.key()).to_owned());
+    let env = [
+        ("TENURE_NAME", hold.name()),
+        ("TENURE_KEY", hold.key()),
+        ("TENURE_TOKEN", &token),
+        ("TENURE_LEASE", &lease),
+        ("ETCD_LOCK_KEY", hold.key()),
+        ("ETCD_LOCK_REV", &token),
+    ];
+    let own = match hold {
+        Hold::Number(number) => Some(("TENURE_NUMBER", number.get().to_string())),
+        Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
+        Hold::Lock(_) | Hold::Leadership(_) => None,
+    };
+    Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env).envs(own), Some((hold, session.ttl())), output)
+}
+
+struct Ended {
+    status: ExitStatus,
+    escalation: Escalation,
+    was_lost: bool,
+}
+
+impl Ended {
+    fn exit(&self) -> Exit {
+        match Exit::of(self.status) {
+            _ if self.was_lost => Exit::Code(LOST),
+            Exit::SUCCESS => Exit::SUCCESS,
+            _ if self.escalation > Escalation::Nothing => Exit::Code(LOST),
+            exit => exit,
+        }
+    }
+}
+
+/// Runs the command until it has ended by itself or by the watchdog.
+async fn watch(
+    session: &Session,
+    hold: &Arc<Hold>,
+    options: &HoldOptions,
+    signals: &mut Signals,
+    output: Output,
+) -> Result<Ended, Failure> {
+    let job = start(session, hold, &options.command, output);
+    let mut job = job.map_err(|error| Failure::new(OTHER, format_args!("cannot start a process: {error}")))?;
+    let (escalations, mut done) = unbounded_channel();
+    let watch = WatchdogConfig {
+        hold: hold.clone(),
+        group: job.group.clone(),
+        kill_helper: KillHelper::start(&job.group)?,
+        ttl: session.ttl(),
+        on_jeopardy: options.on_jeopardy,
+        escalations,
+    };
+    let watchdog = Watchdog::start(watch)?;
+    let (mut lost, mut known) = (hold.lost(), false);
+    let (mut requested, mut heard) = (hold.revocation_requested(), false);
+    loop {
+        tokio::select! {
+            ended = job.ended(signals) => break ended?,
+            asked = &mut requested, if !heard => {
+                heard = true;
+                output.revocation(hold, &asked);
+                if options.on_revocation == OnRevocation::Term {
+                    job.end(Signal::TERM);
+                }
+            }
+            _ = &mut lost, if !known => {
+                known = true;
+                watchdog.wake();
+            }
+            Some(escalation) = done.recv() => match escalation {
+                Escalation::Nothing => {}
+                Escalation::Asked => output.note(format_args!(
+                    "{}: the lease cannot be renewed, sending SIGTERM to the command",
+                    hold.name()
+                )),
+                // The watchdog has done so before. This reports a failure.
+                Escalation::Killed => job.end(Signal::KILL),
+            },
+        }
+    }
+    let was_lost = !hold.is_valid();
+    let escalation = watchdog.stop();
+    if was_lost || escalation > Escalation::Nothing {
+        // Kill what the command has started and left running.
+        job.group.signal(Signal::KILL);
+    }
+    let status = job.finish(signals)?;
+    Ok(Ended { status, escalation, was_lost: was_lost || escalation == Escalation::Killed })
+}

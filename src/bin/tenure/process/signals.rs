@@ -1,0 +1,98 @@
+//! Receives signals, for `tenure` and for the command.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind, signal};
+
+use super::terminal;
+
+/// Signals that end a process.
+pub(crate) const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
+
+/// Signals that are passed on to the command.
+pub(crate) const FORWARDED: [Signal; 9] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::TERM,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::WINCH,
+    Signal::TSTP,
+    Signal::CONT,
+];
+
+pub(crate) struct Signals {
+    streams: Vec<(Signal, unix::Signal)>,
+    /// The last signal that has arrived here and ends a process, even if it was passed on to the command.
+    pub(crate) told_to_end: Option<Signal>,
+    /// SIGINT has arrived here.
+    interrupted: bool,
+    /// SIGINT has ended the command while it had the terminal.
+    pub(crate) command_interrupted: bool,
+    /// When the end of the command was noticed.
+    pub(crate) command_ended: Option<Instant>,
+}
+
+/// How much later than the end of the command a signal may be noticed that was sent before it.
+const LATE: Duration = Duration::from_millis(500);
+
+impl Signals {
+    /// Listens for the signals in `wanted`, without those that our parent has set to be ignored, as `nohup` does.
+    pub(crate) fn listen(wanted: &[Signal]) -> io::Result<Self> {
+        let ignored = ignored();
+        let heard = wanted.iter().filter(|wanted| ignored & (1 << (wanted.as_raw() - 1)) == 0);
+        let streams = heard.map(|&wanted| Ok((wanted, signal(SignalKind::from_raw(wanted.as_raw()))?)));
+        let streams = streams.collect::<io::Result<_>>()?;
+        Ok(Self { streams, told_to_end: None, interrupted: false, command_interrupted: false, command_ended: None })
+    }
+
+    /// The next one that ends a process and was not for the command. Meanwhile Ctrl-Z stops this process. Ignores the
+    /// others.
+    pub(crate) async fn ending(&mut self) -> Signal {
+        loop {
+            match self.next().await {
+                Signal::TSTP => terminal::stop(),
+                signal if ENDING.contains(&signal) && !self.was_for_command(signal) => return signal,
+                _ => {}
+            }
+        }
+    }
+
+    /// A service manager signals this process and the command at once, and the command may end before this process
+    /// notices. Ctrl-C reaches only one of the two.
+    fn was_for_command(&self, signal: Signal) -> bool {
+        signal != Signal::INT && self.command_ended.is_some_and(|at| at.elapsed() < LATE)
+    }
+
+    /// The next one. Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Signal {
+        let signal = poll_fn(|context| {
+            let mut streams = self.streams.iter_mut();
+            let arrived = streams.find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
+            arrived.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await;
+        if ENDING.contains(&signal) {
+            self.told_to_end = Some(signal);
+        }
+        self.interrupted |= signal == Signal::INT;
+        signal
+    }
+
+    /// Returns whether Ctrl-C has reached only the command, and not the processes around `tenure`.
+    pub(crate) fn only_command_interrupted(&self) -> bool {
+        self.command_interrupted && !self.interrupted
+    }
+}
+
+/// Returns the ignored signals, one bit each, or none if this is unknown.
+fn ignored() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+}

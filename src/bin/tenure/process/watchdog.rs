@@ -1,0 +1,166 @@
+//! Ends the command before somebody else can get its lock.
+//!
+//! 1. It is a thread of its own, so a blocked runtime, etcd or terminal cannot stop it.
+//! 2. It uses only the guard's deadline. The deadline moves with every renewal, is in the past when the hold is lost,
+//!    and also counts the time that the machine sleeps.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::child::Group;
+use super::held::Hold;
+use super::kill_helper::KillHelper;
+use crate::options::OnJeopardy;
+
+/// SIGKILL is sent this long before the deadline, so that the group has ended when the next holder starts.
+pub(crate) const KILL: Duration = Duration::from_millis(500);
+
+/// The longest sleep, because timers stop while the machine sleeps.
+const NAP: Duration = Duration::from_millis(250);
+
+/// The strongest signal that the command got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Escalation {
+    Nothing,
+    /// SIGTERM.
+    Asked,
+    /// SIGKILL.
+    Killed,
+}
+
+pub(crate) struct Watchdog {
+    thread: JoinHandle<Escalation>,
+    done: Arc<AtomicBool>,
+}
+
+/// What the watchdog watches, and what it does.
+pub(crate) struct WatchdogConfig {
+    pub(crate) hold: Arc<Hold>,
+    pub(crate) group: Arc<Group>,
+    pub(crate) kill_helper: KillHelper,
+    /// As granted.
+    pub(crate) ttl: Duration,
+    pub(crate) on_jeopardy: OnJeopardy,
+    /// Reports every escalation.
+    pub(crate) escalations: UnboundedSender<Escalation>,
+}
+
+impl Watchdog {
+    pub(crate) fn start(watch: WatchdogConfig) -> std::io::Result<Self> {
+        let done = Arc::new(AtomicBool::new(false));
+        let over = done.clone();
+        let thread = thread::Builder::new().name("watchdog".into()).spawn(move || watch.run(&over))?;
+        Ok(Self { thread, done })
+    }
+
+    /// Makes it check now, because something has happened to the hold.
+    pub(crate) fn wake(&self) {
+        self.thread.thread().unpark();
+    }
+
+    /// Stops it after the end of the command.
+    pub(crate) fn stop(self) -> Escalation {
+        self.done.store(true, Ordering::Release);
+        self.wake();
+        self.thread.join().expect("the watchdog does not panic")
+    }
+}
+
+impl WatchdogConfig {
+    fn run(mut self, over: &AtomicBool) -> Escalation {
+        let (mut done, mut told) = (Escalation::Nothing, None);
+        while !over.load(Ordering::Acquire) {
+            let deadline = self.hold.deadline();
+            let remaining = deadline.remaining();
+            if told.replace(deadline) != Some(deadline) {
+                // Later than the watchdog itself, which may hear of a renewal in the last moment.
+                self.kill_helper.allow(remaining.saturating_sub(KILL / 2));
+            }
+            let due = due(remaining, self.ttl, self.on_jeopardy);
+            match due {
+                Escalation::Killed => {
+                    self.group.signal(Signal::KILL);
+                }
+                // A stopped process must be continued, otherwise it cannot end.
+                Escalation::Asked if done < due => {
+                    for signal in [Signal::TERM, Signal::CONT] {
+                        self.group.signal(signal);
+                    }
+                }
+                _ => {}
+            }
+            if done < due {
+                done = due;
+                let _ = self.escalations.send(due);
+            }
+            thread::park_timeout(nap(remaining, self.ttl));
+        }
+        done
+    }
+}
+
+/// How long before the deadline SIGTERM is due.
+pub(crate) fn ask(ttl: Duration) -> Duration {
+    ttl / 4
+}
+
+/// Returns what must have been done when this much time remains.
+fn due(remaining: Duration, ttl: Duration, on_jeopardy: OnJeopardy) -> Escalation {
+    if remaining <= KILL {
+        Escalation::Killed
+    } else if remaining <= ask(ttl) && on_jeopardy == OnJeopardy::Term {
+        Escalation::Asked
+    } else {
+        Escalation::Nothing
+    }
+}
+
+/// Returns the time until the next escalation can be due.
+fn nap(remaining: Duration, ttl: Duration) -> Duration {
+    let next = if remaining > ask(ttl) { ask(ttl) } else { KILL };
+    remaining.checked_sub(next).map_or(NAP, |until| until.clamp(Duration::from_millis(1), NAP))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::MIN_TTL_OF_COMMAND;
+
+    const TTL: Duration = Duration::from_secs(10);
+
+    #[test]
+    fn it_asks_at_a_quarter_and_kills_at_half_a_second() {
+        let at = |millis, policy| due(Duration::from_millis(millis), TTL, policy);
+        let times = [9_800, 2_501, 2_500, 501, 500, 0];
+        let (nothing, asked, killed) = (Escalation::Nothing, Escalation::Asked, Escalation::Killed);
+        assert_eq!(times.map(|time| at(time, OnJeopardy::Term)), [nothing, nothing, asked, asked, killed, killed]);
+        assert_eq!(
+            times.map(|time| at(time, OnJeopardy::Ignore)),
+            [nothing, nothing, nothing, nothing, killed, killed]
+        );
+    }
+
+    /// Renewals come at half of the time: they must not look like trouble, and there must be time to end.
+    #[test]
+    fn the_shortest_ttl_leaves_time_before_and_between() {
+        let ask = ask(MIN_TTL_OF_COMMAND);
+        assert!(ask < MIN_TTL_OF_COMMAND / 2 && ask >= KILL + Duration::from_millis(250));
+    }
+
+    #[test]
+    fn it_never_sleeps_past_what_is_due() {
+        for millis in 0..9_800 {
+            let remaining = Duration::from_millis(millis);
+            let nap = nap(remaining, TTL);
+            assert!(!nap.is_zero() && nap <= NAP);
+            for mark in [ask(TTL), KILL] {
+                assert!(remaining <= mark || remaining - nap.min(remaining) >= mark, "{remaining:?}");
+            }
+        }
+    }
+}
