@@ -114,8 +114,8 @@ impl<'a> Job<'a> {
     fn tell_stop(&mut self) {
         if let (false, Some((hold, ttl))) = (mem::replace(&mut self.told_stop, true), self.hold) {
             let left = hold.deadline().remaining().saturating_sub(ask(ttl)).as_secs();
-            let told = format_args!("{}: stopped; continue within {left} s, or the command is killed", hold.name());
-            self.output.note(told);
+            let name = hold.name();
+            self.output.note(format_args!("{name}: stopped; continue within {left} s, or the command is killed"));
         }
     }
 
