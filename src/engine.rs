@@ -29,9 +29,9 @@ use std::mem::{replace, take};
 use std::sync::Arc;
 
 use self::line::Absence;
-use self::messages::{HandOver, Notice, Output, PlaceId, Reply, Request, Terms, Wish};
-use self::queue::{Common, Queue};
-use crate::name::{Key, Numbers, Revision};
+use self::messages::{EngineConfig, HandOver, Notice, Output, PlaceId, Reply, Request, Wish};
+use self::queue::{Context, Queue};
+use crate::name::{Key, KeyNumbers, Revision};
 
 /// The places under one lease. A session that loses its lease [ends](Self::end) its engine, and begins another.
 ///
@@ -47,7 +47,7 @@ use crate::name::{Key, Numbers, Revision};
 /// 2. It calls [`settle`](Self::settle), which draws the conclusions.
 /// 3. It does what `settle` returns, in that order.
 pub(crate) struct Engine {
-    common: Common,
+    context: Context,
     /// By their prefixes, as in the fields below.
     queues: BTreeMap<Key, Queue>,
     /// Queues that have heard something since the last `settle`.
@@ -59,46 +59,46 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    pub(crate) fn new(terms: Terms, numbers: Arc<Numbers>) -> Self {
+    pub(crate) fn new(config: EngineConfig, numbers: Arc<KeyNumbers>) -> Self {
         let (queues, changed, stalled, unswept) = Default::default();
-        Self { common: Common::new(terms, numbers), queues, changed, stalled, unswept }
+        Self { context: Context::new(config, numbers), queues, changed, stalled, unswept }
     }
 
     /// Takes a new place. `fill` gets the name of its key, and returns its value and a revision that etcd has reached.
     pub(crate) fn acquire(&mut self, wish: &Wish, fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision)) -> (PlaceId, Key) {
         let prefix = wish.name.prefix().as_bytes();
         if !self.queues.contains_key(prefix) {
-            let queue = Queue::new(wish.name.clone(), &self.common.terms);
+            let queue = Queue::new(wish.name.clone(), &self.context.config);
             self.queues.insert(queue.prefix.clone(), queue);
         }
-        self.report(prefix, |queue, common| queue.acquire(common, wish, fill)).expect("the queue exists")
+        self.report(prefix, |queue, context| queue.acquire(context, wish, fill)).expect("the queue exists")
     }
 
     /// Ends a hold or a wait, and deletes its key. Does nothing if the place has ended.
     pub(crate) fn release(&mut self, place: PlaceId, key: &Key, hand_over: HandOver) {
-        self.report(key, |queue, common| queue.release(common, place, hand_over));
+        self.report(key, |queue, context| queue.release(context, place, hand_over));
     }
 
     /// Sends a copy of the request of a place, because a member may hang. The first answer counts.
     pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
-        self.report(key, |queue, common| queue.hurry(common, place));
+        self.report(key, |queue, context| queue.hurry(context, place));
     }
 
     /// A key that was created up to `until` is gone at the revision `at`. A transaction of its holder can show that.
     pub(crate) fn missing(&mut self, key: &Key, until: Revision, at: Revision) {
-        self.report(key, |queue, common| queue.gone(common, key, Absence { until, at }));
+        self.report(key, |queue, context| queue.gone(context, key, Absence { until, at }));
     }
 
     /// A request has failed, and that will be reported after a delay. Another one can be sent meanwhile.
     pub(crate) fn pass_turn(&mut self, request: &Request) {
-        if request.terms.lease == self.common.terms.lease {
-            self.report(request.name.prefix().as_bytes(), |queue, common| queue.pass_turn(common, request.id));
+        if request.config.lease == self.context.config.lease {
+            self.report(request.name.prefix().as_bytes(), |queue, context| queue.pass_turn(context, request.id));
         }
     }
 
     pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
-        if request.terms.lease == self.common.terms.lease {
-            self.report(request.name.prefix().as_bytes(), |queue, common| queue.replied(common, request.id, reply));
+        if request.config.lease == self.context.config.lease {
+            self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request.id, reply));
         }
     }
 
@@ -109,24 +109,24 @@ impl Engine {
                 deleted.iter().for_each(|at| self.missing(key, at - 1, *at));
             }
             Notice::Changed { deleted } => deleted.iter().for_each(|(key, at)| self.missing(key, at - 1, *at)),
-            Notice::Denied { key, reason } => _ = self.report(key, |queue, common| queue.denied(common, key, reason)),
+            Notice::Denied { key, reason } => _ = self.report(key, |queue, context| queue.denied(context, key, reason)),
             Notice::Receipt { key, created } => {
-                _ = self.report(key, |queue, common| queue.receipt(common, key, *created))
+                _ = self.report(key, |queue, context| queue.receipt(context, key, *created))
             }
         }
     }
 
     /// The watch stream has ended, or is open again. Each watch will begin anew.
     pub(crate) fn interrupted(&mut self) {
-        self.queues.values_mut().for_each(|queue| queue.interrupted(&mut self.common));
+        self.queues.values_mut().for_each(|queue| queue.interrupted(&mut self.context));
         self.changed.extend(self.queues.keys().cloned());
     }
 
     /// Takes a mod revision of the fence key into account, and returns the newest. Other keys of the session use the
     /// same fence.
     pub(crate) fn fence(&mut self, known: Revision) -> Revision {
-        self.common.fence = self.common.fence.max(known);
-        self.common.fence
+        self.context.fence = self.context.fence.max(known);
+        self.context.fence
     }
 
     /// Returns whether a place is known to have created this key. The engine checks such keys itself after a break.
@@ -151,7 +151,7 @@ impl Engine {
     /// Draws all conclusions from what was reported, and returns what to do.
     pub(crate) fn settle(&mut self) -> Vec<Output> {
         // These come first, so that a busy queue does not keep all turns.
-        while self.common.turns > 0
+        while self.context.turns > 0
             && let Some(prefix) = self.stalled.pop_front()
         {
             self.queues.entry(prefix.clone()).and_modify(|queue| queue.is_stalled = false);
@@ -160,19 +160,19 @@ impl Engine {
         while let Some(prefix) = self.changed.pop() {
             self.settle_queue(prefix);
         }
-        take(&mut self.common.outputs)
+        take(&mut self.context.outputs)
     }
 
     /// The lease is lost, and every place with it. Returns the last things to do.
     pub(crate) fn end(&mut self) -> Vec<Output> {
-        take(&mut self.queues).into_values().for_each(|queue| queue.lease_lost(&mut self.common));
-        take(&mut self.common.outputs)
+        take(&mut self.queues).into_values().for_each(|queue| queue.lease_lost(&mut self.context));
+        take(&mut self.context.outputs)
     }
 
     fn settle_queue(&mut self, prefix: Key) {
         let Some(queue) = self.queues.get_mut(&prefix) else { return };
-        queue.settle(&mut self.common);
-        if self.common.turns == 0 && !replace(&mut queue.is_stalled, true) {
+        queue.settle(&mut self.context);
+        if self.context.turns == 0 && !replace(&mut queue.is_stalled, true) {
             self.stalled.push_back(prefix.clone());
         }
         if queue.needs_sweep() {
@@ -181,12 +181,12 @@ impl Engine {
     }
 
     /// Passes a report to the queue in which `key` lies.
-    fn report<T>(&mut self, key: &[u8], report: impl FnOnce(&mut Queue, &mut Common) -> T) -> Option<T> {
+    fn report<T>(&mut self, key: &[u8], report: impl FnOnce(&mut Queue, &mut Context) -> T) -> Option<T> {
         let queue = self.queues.get_mut(prefix_of(key))?;
         if self.changed.last() != Some(&queue.prefix) {
             self.changed.push(queue.prefix.clone());
         }
-        Some(report(queue, &mut self.common))
+        Some(report(queue, &mut self.context))
     }
 }
 

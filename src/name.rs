@@ -88,7 +88,7 @@ impl Name {
 /// a key per acquisition would make a busy lock slower with each of them. So numbers that are given back are given
 /// out again, the smallest first.
 #[derive(Debug, Default)]
-pub(crate) struct Numbers(Mutex<Pool>);
+pub(crate) struct KeyNumbers(Mutex<Pool>);
 
 #[derive(Debug, Default)]
 struct Pool {
@@ -99,7 +99,7 @@ struct Pool {
     taken: HashMap<u64, Revision>,
 }
 
-impl Numbers {
+impl KeyNumbers {
     pub(crate) fn take(&self) -> u64 {
         let mut pool = self.lock();
         let number = match pool.free.pop() {
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_number_has_one_owner_and_the_smallest_comes_first() {
-        let numbers = Numbers::default();
+        let numbers = KeyNumbers::default();
         assert_eq!([numbers.take(), numbers.take(), numbers.take()], [0, 1, 2]);
         numbers.give_back(2);
         numbers.give_back(0);
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_key_is_strange_unless_its_number_is_its_own() {
-        let numbers = Numbers::default();
+        let numbers = KeyNumbers::default();
         let number = numbers.take();
         let strange = |key: &str| numbers.strange_until(key.as_bytes(), 31);
         assert_eq!(strange("a/1f-0"), None, "nobody said since when");

@@ -2,7 +2,7 @@
 //! happen. All promises are checked here, too.
 
 use super::messages::HandOver::{AfterDeletion, AtOnce};
-use super::messages::Patience::{Try, TryAfterList, Wait};
+use super::messages::WaitMode::{Try, TryAfterList, Wait};
 use super::messages::{Failure, Notice, Op};
 use super::rule::Rule;
 use super::sim::event::Event::{self, *};

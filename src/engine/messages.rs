@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::rule::{Lane, Rule, Stated};
-use super::value::Seal;
+use super::value::DirectSeal;
 use crate::error::{Error, Loss};
 use crate::name::{Key, Name, Revision};
 
@@ -16,7 +16,7 @@ pub(crate) const ALL: usize = usize::MAX;
 
 /// What is fixed for the life of an engine.
 #[derive(Debug)]
-pub(crate) struct Terms {
+pub(crate) struct EngineConfig {
     pub(crate) lease: i64,
     /// Rewriting this key makes etcd reject every [`Op::Enter`] that is still on its way.
     pub(crate) fence_key: String,
@@ -46,12 +46,12 @@ impl Limits {
 pub(crate) struct Wish {
     pub(crate) name: Arc<Name>,
     pub(crate) rule: Rule,
-    pub(crate) patience: Patience,
+    pub(crate) mode: WaitMode,
     pub(crate) value: Arc<[u8]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum WaitMode {
     Wait,
     Try,
     /// A try of a lock that is probably held. A list is cheaper for etcd than a transaction that fails.
@@ -90,17 +90,17 @@ pub(crate) enum Output {
     WatchOwn(Key, Option<Revision>),
     Unwatch(Key),
     /// Ask the owner of the key with this create revision for its receipt.
-    Ask(Key, Revision, Arc<Seal>),
+    Ask(Key, Revision, Arc<DirectSeal>),
     /// Nobody waits for that receipt any more.
     Unask(Key),
-    Tell(PlaceId, News),
+    Tell(PlaceId, PlaceEvent),
     /// A reply has shown that the lease is lost.
     EndLease(Loss),
 }
 
 /// What happens to a place, in the usual order.
 #[derive(Debug)]
-pub(crate) enum News {
+pub(crate) enum PlaceEvent {
     /// Its key exists. If it waits, so many keys are known to be before it.
     Entered {
         created: Revision,
@@ -119,7 +119,7 @@ pub(crate) enum News {
     /// Why it is about to be refused.
     Error(Error),
     /// It may prove its release to other sessions.
-    Gave,
+    HandedOver,
     Ended(End),
     /// etcd has answered the deletion of its key.
     Left(Deletion),
@@ -162,7 +162,7 @@ pub(crate) enum Deletion {
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) id: RequestId,
-    pub(crate) terms: Arc<Terms>,
+    pub(crate) config: Arc<EngineConfig>,
     pub(crate) name: Arc<Name>,
     /// The first place that needs it, with its rule, and how many of its requests have failed in a row.
     pub(crate) place: PlaceId,
@@ -177,13 +177,13 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     /// Creates the key if it does not exist and the fence is unchanged.
-    Enter { key: Key, value: Arc<[u8]>, way: Way },
+    Enter { key: Key, value: Arc<[u8]>, way: EnterMode },
     /// Lists before a try, in key order.
     Peek { limit: usize },
     /// Writes the fence key, which somebody has deleted.
     Fence,
     /// Lists the whole queue, to find out which kind of lock came first.
-    Vet,
+    CheckKind,
     /// Lists the newest keys that were created up to `until`. Without values, etcd 3.7 reads only its index.
     List { until: Revision, limit: usize, values: bool },
     /// Lists the session's own keys in a lane.
@@ -194,7 +194,7 @@ pub(crate) enum Op {
 
 /// How a place enters.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Way {
+pub(crate) enum EnterMode {
     Blind,
     /// It also lists up to so many keys, in key order.
     Listing(usize),
@@ -254,5 +254,5 @@ pub(crate) struct Listed {
     pub(crate) lease: i64,
     pub(crate) stated: Option<Stated>,
     /// Only if both sessions use direct hand-over.
-    pub(crate) seal: Option<Arc<Seal>>,
+    pub(crate) seal: Option<Arc<DirectSeal>>,
 }

@@ -13,23 +13,23 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use super::line::Line;
-use super::messages::{Cause, Failure, News, Op, Output, PlaceId, Reply, Request, RequestId, Terms};
+use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::rule::{Lane, Rule};
 use crate::error::Loss;
-use crate::name::{Key, Name, Numbers, Revision};
+use crate::name::{Key, KeyNumbers, Name, Revision};
 
 /// How often a try is repeated if the queue changes meanwhile.
 const TRIES: u8 = 3;
 
 /// What all queues of an engine share.
-pub(super) struct Common {
-    pub(super) terms: Arc<Terms>,
+pub(super) struct Context {
+    pub(super) config: Arc<EngineConfig>,
     /// The mod revision of the fence key.
     pub(super) fence: Revision,
     /// How many more requests may be sent.
     pub(super) turns: usize,
     pub(super) outputs: Vec<Output>,
-    numbers: Arc<Numbers>,
+    numbers: Arc<KeyNumbers>,
     last_id: u64,
 }
 
@@ -104,7 +104,7 @@ enum Step {
     Try(Revision),
     Peek(usize),
     Fence,
-    Vet,
+    CheckKind,
 }
 
 /// What replies and events have proved, beside the line.
@@ -167,9 +167,16 @@ struct Exits {
     refused: Option<usize>,
 }
 
-impl Common {
-    pub(super) fn new(terms: Terms, numbers: Arc<Numbers>) -> Self {
-        Self { turns: terms.limits.turns, terms: Arc::new(terms), fence: 0, outputs: Vec::new(), numbers, last_id: 0 }
+impl Context {
+    pub(super) fn new(config: EngineConfig, numbers: Arc<KeyNumbers>) -> Self {
+        Self {
+            turns: config.limits.turns,
+            config: Arc::new(config),
+            fence: 0,
+            outputs: Vec::new(),
+            numbers,
+            last_id: 0,
+        }
     }
 
     fn next_id(&mut self) -> u64 {
@@ -177,25 +184,25 @@ impl Common {
         self.last_id
     }
 
-    fn tell(&mut self, place: PlaceId, news: News) {
+    fn tell(&mut self, place: PlaceId, news: PlaceEvent) {
         self.outputs.push(Output::Tell(place, news));
     }
 }
 
 impl Queue {
-    pub(super) fn new(name: Arc<Name>, terms: &Terms) -> Self {
+    pub(super) fn new(name: Arc<Name>, config: &EngineConfig) -> Self {
         let (prefix, own) =
-            (name.prefix().as_bytes().into(), Lane::BOTH.map(|lane| name.own(lane.prefix(), terms.lease)));
+            (name.prefix().as_bytes().into(), Lane::BOTH.map(|lane| name.own(lane.prefix(), config.lease)));
         let (is_stalled, places, owners, requests, due, line, facts, waits, exits) = Default::default();
         Self { name, prefix, is_stalled, own, places, owners, requests, due, line, facts, waits, exits }
     }
 
     /// Draws the conclusions from all that is known.
-    pub(super) fn settle(&mut self, common: &mut Common) {
-        self.send_deletions(common);
-        self.serve_waiters(common);
-        self.watch_own_keys(common);
-        self.send_steps(common);
+    pub(super) fn settle(&mut self, context: &mut Context) {
+        self.send_deletions(context);
+        self.serve_waiters(context);
+        self.watch_own_keys(context);
+        self.send_steps(context);
         self.line.forget_deletions(self.requests.keys().next().copied().unwrap_or(RequestId::MAX));
     }
 
@@ -207,15 +214,15 @@ impl Queue {
         self.owners.get(key).is_some_and(|id| matches!(self.places[id].stage, Stage::Waits(_) | Stage::Holds))
     }
 
-    pub(super) fn replied(&mut self, common: &mut Common, id: RequestId, reply: Reply) {
+    pub(super) fn replied(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
         let Some(Sent { copies, .. }) = self.requests.get_mut(&id) else { return };
         *copies -= 1;
         if *copies == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
-            self.conclude(common, id, reply);
+            self.conclude(context, id, reply);
         }
     }
 
-    pub(super) fn hurry(&mut self, common: &mut Common, id: PlaceId) {
+    pub(super) fn hurry(&mut self, context: &mut Context, id: PlaceId) {
         let Some(place) = self.places.get(&id) else { return };
         let is_its_own = |request: &Request| match &request.op {
             Op::Leave { keys, .. } => keys.contains(&place.key),
@@ -223,12 +230,12 @@ impl Queue {
             _ => request.place == id,
         };
         if let Some((&request, _)) = self.requests.iter().find(|(_, sent)| is_its_own(&sent.request)) {
-            self.copy(common, request);
+            self.copy(context, request);
         }
     }
 
-    pub(super) fn pass_turn(&mut self, common: &mut Common, id: RequestId) {
-        common.turns += usize::from(self.requests.get_mut(&id).is_some_and(|sent| std::mem::take(&mut sent.has_turn)));
+    pub(super) fn pass_turn(&mut self, context: &mut Context, id: RequestId) {
+        context.turns += usize::from(self.requests.get_mut(&id).is_some_and(|sent| std::mem::take(&mut sent.has_turn)));
     }
 
     pub(super) fn needs_sweep(&self) -> bool {
@@ -236,31 +243,31 @@ impl Queue {
         self.is_idle() || has_young || self.waits.read.is_some() || !self.exits.batches.is_empty()
     }
 
-    pub(super) fn sweep(&mut self, common: &mut Common) {
+    pub(super) fn sweep(&mut self, context: &mut Context) {
         self.age_places();
         self.due.shrink_to_fit();
         self.exits.batches.clear();
         // All waiters depend on this read, and the member that was asked may hang.
         self.waits.read = self.waits.read.map(|(read, sweeps)| (read, sweeps + 1));
         if let Some((read, 6 | 12 | 24 | 48)) = self.waits.read {
-            self.copy(common, read);
+            self.copy(context, read);
         }
     }
 
-    fn copy(&mut self, common: &mut Common, id: RequestId) {
+    fn copy(&mut self, context: &mut Context, id: RequestId) {
         let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("it is on its way");
         *copies += 1;
         let mut copy = Request::clone(request);
-        copy.fence = common.fence;
+        copy.fence = context.fence;
         self.may_come_late(&copy);
-        common.outputs.push(Output::Send(Arc::new(copy)));
+        context.outputs.push(Output::Send(Arc::new(copy)));
     }
 
     /// Ends a request. Later replies to its copies count for nothing.
-    fn conclude(&mut self, common: &mut Common, id: RequestId, reply: Reply) {
+    fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
         let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("it is on its way");
         let is_deletion = matches!(request.op, Op::Leave { .. });
-        common.turns += usize::from(has_turn);
+        context.turns += usize::from(has_turn);
         match (&reply, self.places.get_mut(&request.place)) {
             (Reply::Failed(_), Some(place)) => place.failures += 1,
             // After a deletion, a place may still wait for space for the fence.
@@ -269,13 +276,15 @@ impl Queue {
         }
         match reply {
             Reply::Failed(Failure::Unknown) => self.may_come_late(&request),
-            Reply::Failed(Failure::NoLease) => common.outputs.push(Output::EndLease(Loss::Revoked)),
+            Reply::Failed(Failure::NoLease) => context.outputs.push(Output::EndLease(Loss::Revoked)),
             _ => {}
         }
         match request.op {
-            Op::Enter { .. } | Op::Peek { .. } | Op::Fence | Op::Vet => self.step_answered(common, &request, reply),
-            Op::List { .. } | Op::Check(_) => self.read_answered(common, &request, reply),
-            Op::Leave { .. } => self.deletion_answered(common, &request, reply),
+            Op::Enter { .. } | Op::Peek { .. } | Op::Fence | Op::CheckKind => {
+                self.step_answered(context, &request, reply)
+            }
+            Op::List { .. } | Op::Check(_) => self.read_answered(context, &request, reply),
+            Op::Leave { .. } => self.deletion_answered(context, &request, reply),
         }
     }
 
@@ -288,15 +297,15 @@ impl Queue {
         }
     }
 
-    fn send(&mut self, common: &mut Common, place: PlaceId, op: Op) -> RequestId {
+    fn send(&mut self, context: &mut Context, place: PlaceId, op: Op) -> RequestId {
         // A deletion needs no turn, because it lets others go on.
         let has_turn = !matches!(op, Op::Leave { .. });
-        common.turns -= usize::from(has_turn);
+        context.turns -= usize::from(has_turn);
         let Place { rule, failures, .. } = *self.places[&place];
-        let (id, terms, name) = (common.next_id(), common.terms.clone(), self.name.clone());
-        let request = Arc::new(Request { id, terms, name, place, rule, failures, fence: common.fence, op });
+        let (id, config, name) = (context.next_id(), context.config.clone(), self.name.clone());
+        let request = Arc::new(Request { id, config, name, place, rule, failures, fence: context.fence, op });
         self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_turn });
-        common.outputs.push(Output::Send(request));
+        context.outputs.push(Output::Send(request));
         id
     }
 

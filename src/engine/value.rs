@@ -37,7 +37,7 @@ pub(crate) struct Value<'a> {
 
 /// What the value of a key says about direct hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Seal {
+pub(crate) struct DirectSeal {
     /// Where the owner of the key answers.
     pub(crate) address: SocketAddr,
     /// The SHA-256 hash of the secret that proves the release.
@@ -67,7 +67,7 @@ impl<'a> Value<'a> {
         value.iter().position(|byte| *byte == b'\n').map_or(&[], |end| &value[end + 1..])
     }
 
-    pub(crate) fn with_seal(self, seal: &Seal) -> Self {
+    pub(crate) fn with_seal(self, seal: &DirectSeal) -> Self {
         let hash = BASE64_URL_SAFE_NO_PAD.encode(seal.hash);
         Self { direct: Some(seal.address.to_string().into()), seal: Some(hash.into()), ..self }
     }
@@ -81,9 +81,9 @@ impl<'a> Value<'a> {
     }
 
     /// A seal that cannot be read counts as none.
-    pub(crate) fn into_seal(self) -> Option<Arc<Seal>> {
+    pub(crate) fn into_seal(self) -> Option<Arc<DirectSeal>> {
         let hash = BASE64_URL_SAFE_NO_PAD.decode(&*self.seal?).ok()?.try_into().ok()?;
-        Some(Arc::new(Seal { address: self.direct?.parse().ok()?, hash }))
+        Some(Arc::new(DirectSeal { address: self.direct?.parse().ok()?, hash }))
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn a_seal_survives_the_value() {
         let seal = |value: &[u8]| Value::parse(value)?.into_seal();
-        let sealed = Seal { address: "[::1]:9".parse().unwrap(), hash: [7; 32] };
+        let sealed = DirectSeal { address: "[::1]:9".parse().unwrap(), hash: [7; 32] };
         let value = Value::new("a", Rule::MUTEX).with_seal(&sealed).to_bytes();
         assert_eq!(seal(&value).as_deref(), Some(&sealed));
         assert_eq!(seal(&Value::new("a", Rule::MUTEX).to_bytes()), None);

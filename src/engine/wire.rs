@@ -8,7 +8,7 @@ use etcd_client::{
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 
-use super::messages::{ALL, Listed, Listing, Op, Reply, Request, Way};
+use super::messages::{ALL, EnterMode, Listed, Listing, Op, Reply, Request};
 use super::rule::Lane;
 use super::value::Value;
 use crate::kind::Kind;
@@ -30,18 +30,18 @@ pub(crate) enum Response {
 impl Request {
     pub(crate) fn encode(&self) -> Call {
         let get = |options| Call::Get(self.name.prefix().into(), options);
-        let rewrite = || self.put(self.terms.fence_key.as_bytes(), self.terms.fence_value.as_bytes());
+        let rewrite = || self.put(self.config.fence_key.as_bytes(), self.config.fence_value.as_bytes());
         match &self.op {
             Op::Enter { key, value, way } => Call::Txn(self.enter(key, value, *way)),
             Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
             Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
-            Op::Vet => get(GetOptions::new().with_prefix()),
+            Op::CheckKind => get(GetOptions::new().with_prefix()),
             Op::List { until, limit, .. } => get(self
                 .range(*limit)
                 .with_max_create_revision(*until)
                 .with_sort(SortTarget::Create, SortOrder::Descend)),
             Op::Check(lane) => {
-                let own = self.name.own(lane.prefix(), self.terms.lease);
+                let own = self.name.own(lane.prefix(), self.config.lease);
                 Call::Get(own.to_vec(), GetOptions::new().with_prefix().with_keys_only())
             }
             // 6 % faster than a transaction.
@@ -84,8 +84,8 @@ impl Request {
         })
     }
 
-    fn enter(&self, key: &Key, value: &[u8], way: Way) -> Txn {
-        let (prefix, fence_key) = (self.name.prefix(), self.terms.fence_key.as_bytes());
+    fn enter(&self, key: &Key, value: &[u8], way: EnterMode) -> Txn {
+        let (prefix, fence_key) = (self.name.prefix(), self.config.fence_key.as_bytes());
         let list = |limit| TxnOp::get(prefix, Some(self.range(limit)));
         let find = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
         let mut conditions = vec![
@@ -94,13 +94,13 @@ impl Request {
         ];
         let (mut then, mut otherwise) = (Vec::with_capacity(2), vec![find(key), find(fence_key)]);
         match way {
-            Way::Blind => {}
-            Way::Listing(limit) => {
+            EnterMode::Blind => {}
+            EnterMode::Listing(limit) => {
                 then.push(list(limit));
                 // A try is decided by this reply, also if an earlier request has created its key.
                 otherwise.extend((limit == ALL).then(|| list(limit)));
             }
-            Way::IfNoneAfter(known) => {
+            EnterMode::IfNoneAfter(known) => {
                 conditions.push(Compare::create_revision(prefix, CompareOp::Less, known + 1).with_range(self.end()));
                 otherwise.push(list(self.rule.permits as usize + 1));
             }
@@ -110,7 +110,7 @@ impl Request {
     }
 
     fn put(&self, key: &[u8], value: &[u8]) -> TxnOp {
-        TxnOp::put(key, value, Some(PutOptions::new().with_lease(self.terms.lease)))
+        TxnOp::put(key, value, Some(PutOptions::new().with_lease(self.config.lease)))
     }
 
     /// Returns the end of the keys that the rule waits for.
@@ -139,7 +139,7 @@ impl Request {
                 created: kv.create_revision(),
                 lease: if self.reads_values() { lease_beside_value(kv) } else { lease_of(kv) },
                 stated: value.as_ref().map(Value::stated),
-                seal: value.filter(|_| self.terms.is_direct).and_then(Value::into_seal),
+                seal: value.filter(|_| self.config.is_direct).and_then(Value::into_seal),
             }
         };
         Listing {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::grant::{Grant, Seal};
-use crate::engine::messages::{Patience, Wish};
+use crate::engine::messages::{WaitMode, Wish};
 use crate::engine::rule::Rule;
 use crate::engine::value::Value;
 use crate::error::Result;
@@ -99,7 +99,7 @@ impl QueueHandle {
     }
 
     pub(crate) async fn lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<G> {
-        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         self.hold(&mut claim, &mut self.new_waiting()).await?;
         Ok(self.grant(*claim))
     }
@@ -112,15 +112,15 @@ impl QueueHandle {
         limit: Duration,
     ) -> Result<Option<G>> {
         let begun = Instant::now();
-        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
         let held = timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_waiting())).await;
         held.map_or_else(|_| Ok(self.not_free()), |held| held.map(|()| Some(self.grant(*claim))))
     }
 
     pub(crate) async fn try_lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Option<G>> {
-        let patience = if self.view.contended.load(Ordering::Relaxed) { Patience::TryAfterList } else { Patience::Try };
-        let mut claim = self.claim(rule, value, patience)?;
+        let mode = if self.view.contended.load(Ordering::Relaxed) { WaitMode::TryAfterList } else { WaitMode::Try };
+        let mut claim = self.claim(rule, value, mode)?;
         let is_free = claim.reach_within(Progress::Granted, self.session.core().call_limit).await?;
         Ok(if is_free { Some(self.grant(*claim)) } else { self.not_free() })
     }
@@ -145,11 +145,11 @@ impl QueueHandle {
         Value { since, ..Value::new(self.session.identity(), rule) }.to_bytes()
     }
 
-    pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, patience: Patience) -> Result<Box<Claim>> {
+    pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Box<Claim>> {
         let mut last = self.view.wish.lock().unwrap_or_else(PoisonError::into_inner);
         let wish = match last.upgrade() {
-            Some(last) if (last.rule, last.patience, &*last.value) == (rule, patience, &value) => last,
-            _ => Arc::new(Wish { name: self.name()?, rule, patience, value: value.into() }),
+            Some(last) if (last.rule, last.mode, &*last.value) == (rule, mode, &value) => last,
+            _ => Arc::new(Wish { name: self.name()?, rule, mode, value: value.into() }),
         };
         *last = Arc::downgrade(&wish);
         drop(last);

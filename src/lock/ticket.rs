@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 
 use super::grant::Grant;
 use super::queue_handle::{QueueHandle, Waiting};
-use crate::engine::messages::Patience;
+use crate::engine::messages::WaitMode;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::Guard;
@@ -108,14 +108,14 @@ impl<G> fmt::Debug for Ticket<G> {
 
 impl QueueHandle {
     pub(crate) async fn enqueue<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
-        let mut claim = self.claim(rule, value, Patience::Wait)?;
+        let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         claim.reach(Progress::Queued).await?;
         Ok(self.ticket(claim))
     }
 
     /// A place that is not in the queue yet, unless an earlier call has just given it up.
     pub(super) fn enter<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
-        Ok(self.ticket(self.claim(rule, value, Patience::Wait)?))
+        Ok(self.ticket(self.claim(rule, value, WaitMode::Wait)?))
     }
 
     fn ticket<G>(&self, claim: Box<Claim>) -> Ticket<G> {

@@ -14,7 +14,7 @@ use super::direct::Direct;
 use super::driver::state::Driver;
 use super::handle::Session;
 use super::per_name::PerName;
-use super::renewal::Keeper;
+use super::renewal::Renewer;
 use super::renewal::thread::Isolation;
 use super::{direct, driver, health, renewal, watch};
 use crate::client::connect::{CALL_LIMIT, Connection, Target, connect_options};
@@ -347,10 +347,10 @@ impl SessionBuilder {
         match self.isolation {
             Some(isolation) => isolation.begin(&core, self.patience).await?,
             None => {
-                let keeper = Keeper { core: core.clone(), requests: core.requests.clone() };
-                let lease = keeper.first_grant(self.patience).await?;
+                let renewer = Renewer { core: core.clone(), requests: core.requests.clone() };
+                let lease = renewer.first_grant(self.patience).await?;
                 core.begin(&lease);
-                tokio::spawn(async move { renewal::run(&keeper, lease).await });
+                tokio::spawn(async move { renewal::run(&renewer, lease).await });
             }
         }
         if cfg!(feature = "metrics") {

@@ -21,7 +21,7 @@ use crate::client::kv::Kv;
 use crate::client::requests::Requests;
 use crate::engine::messages::Notice;
 use crate::error::{Error, Loss, Result};
-use crate::name::{self, Key, Numbers, Revision};
+use crate::name::{self, Key, KeyNumbers, Revision};
 use crate::telemetry;
 use etcd_client::{self, PutOptions};
 
@@ -39,7 +39,7 @@ pub(crate) struct Core {
     /// How often the history had been rewound when the last watch stream ended. Until then the stream may have reported
     /// deletions of an earlier history.
     pub(super) watched_history: AtomicU64,
-    pub(crate) numbers: Arc<Numbers>,
+    pub(crate) numbers: Arc<KeyNumbers>,
     /// What is known of each queue.
     pub(crate) queue_views: PerName,
     /// For direct hand-over, if the session uses it.

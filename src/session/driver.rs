@@ -24,8 +24,10 @@ use super::lease::Lease;
 use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
-use crate::engine::messages::{End, HandOver, Limits, News, Notice, Output, Patience, Request, Terms, Wish};
-use crate::engine::value::{Seal, Value};
+use crate::engine::messages::{
+    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, Request, WaitMode, Wish,
+};
+use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
 use crate::name::Key;
 use crate::printable::printable;
@@ -38,7 +40,7 @@ const SLOW: Duration = Duration::from_millis(200);
 
 /// What is left to do when the mutex is unlocked.
 #[derive(Default)]
-struct Later {
+struct Deferred {
     woken: Vec<Arc<PlaceView>>,
     requests: Vec<Arc<Request>>,
     loss: Option<(Arc<Lease>, Loss)>,
@@ -53,7 +55,11 @@ impl Core {
                 let history = self.kv.known();
                 let value = self.direct.as_ref().filter(|_| wish.rule.gives_receipts()).and_then(|direct| {
                     let hash = sealed.insert(Box::new(direct.seal(history.cluster(), key)?)).hash();
-                    Some(Value::parse(&wish.value)?.with_seal(&Seal { address: direct.address(), hash }).to_bytes())
+                    Some(
+                        Value::parse(&wish.value)?
+                            .with_seal(&DirectSeal { address: direct.address(), hash })
+                            .to_bytes(),
+                    )
                 });
                 (value.map_or_else(|| wish.value.clone(), Arc::from), history.revision())
             });
@@ -73,8 +79,8 @@ impl Core {
 
     /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
     pub(super) fn give_up(self: &Arc<Self>, place: &Arc<PlaceView>) {
-        let Wish { name, rule, patience, .. } = &*place.wish;
-        if *patience != Patience::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
+        let Wish { name, rule, mode, .. } = &*place.wish;
+        if *mode != WaitMode::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
             return self.release(place, HandOver::AtOnce);
         }
         self.report_under(Some(&place.lease), |places| {
@@ -87,7 +93,7 @@ impl Core {
     pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<PlaceView>> {
         let fits = |place: &Arc<PlaceView>| {
             let may_be_lost = place.status().progress == Progress::Asked && place.taken.elapsed() > SLOW;
-            let is_same = (place.wish.rule, place.wish.patience) == (wish.rule, wish.patience);
+            let is_same = (place.wish.rule, place.wish.mode) == (wish.rule, wish.mode);
             is_same
                 && !may_be_lost
                 && place.status().ended.is_none()
@@ -120,12 +126,12 @@ impl Core {
         lease: Option<&Arc<Lease>>,
         report: impl FnOnce(&mut Places) -> T,
     ) -> Option<T> {
-        let mut later = Later::default();
+        let mut deferred = Deferred::default();
         let mut state = self.driver_state();
         let mut ended = state.places.take_if(|places| places.lease.loss().is_some());
         if let Some(places) = &mut ended {
             state.orphans = places.orphans();
-            places.engine.end().into_iter().for_each(|output| self.obey(places, output, &mut later));
+            places.engine.end().into_iter().for_each(|output| self.obey(places, output, &mut deferred));
         }
         let places = match lease {
             Some(lease) if lease.loss().is_some() => None,
@@ -134,7 +140,7 @@ impl Core {
         };
         let reported = places.map(|places| {
             let reported = report(places);
-            self.settle(places, &mut later);
+            self.settle(places, &mut deferred);
             reported
         });
         let wakes = state.places.as_ref().is_some_and(|places| places.engine.needs_sweep())
@@ -144,21 +150,21 @@ impl Core {
             self.driver.wake.notify_one();
         }
         ended.inspect(|places| places.lease.wake());
-        self.finish_report(later);
+        self.finish_report(deferred);
         reported
     }
 
-    fn settle(self: &Arc<Self>, places: &mut Places, later: &mut Later) {
+    fn settle(self: &Arc<Self>, places: &mut Places, deferred: &mut Deferred) {
         places.lease.learn_fence(places.engine.fence(places.lease.fence()));
         // A watch that is still open begins at once, and that is news again.
         while let outputs = places.engine.settle()
             && !outputs.is_empty()
         {
-            outputs.into_iter().for_each(|output| self.obey(places, output, later));
+            outputs.into_iter().for_each(|output| self.obey(places, output, deferred));
         }
     }
 
-    fn obey(self: &Arc<Self>, places: &mut Places, output: Output, later: &mut Later) {
+    fn obey(self: &Arc<Self>, places: &mut Places, output: Output, deferred: &mut Deferred) {
         let watcher = || self.clone() as Arc<dyn Watcher>;
         let mut watch = |key: Key, scope, after| {
             self.watches.watch(&key, scope, after, watcher()).iter().for_each(|notice| places.engine.hear(notice));
@@ -167,7 +173,7 @@ impl Core {
             Output::Watch(key) => watch(key, Scope::Key, None),
             Output::WatchOwn(prefix, after) => watch(prefix, Scope::Deletions, after),
             Output::Unwatch(key) => self.watches.unwatch(&key, &watcher()),
-            Output::Send(request) => later.requests.push(request),
+            Output::Send(request) => deferred.requests.push(request),
             Output::Ask(key, created, seal) => {
                 let direct = self.direct.as_ref().expect("only a session with direct hand-over reads seals");
                 let question = direct.ask(self.kv.known().cluster(), &key, created, *seal);
@@ -177,23 +183,23 @@ impl Core {
             Output::Tell(id, news) => {
                 let Some(place) = places.views.get(&id).cloned() else { return };
                 match news {
-                    News::Ended(End::KeyGone) => self.doubt_lease(),
-                    News::Forgotten => drop(places.views.remove(&id)),
+                    PlaceEvent::Ended(End::KeyGone) => self.doubt_lease(),
+                    PlaceEvent::Forgotten => drop(places.views.remove(&id)),
                     _ => {}
                 }
                 place.status().hear(news);
-                if later.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &place)) {
-                    later.woken.push(place);
+                if deferred.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &place)) {
+                    deferred.woken.push(place);
                 }
             }
             Output::EndLease(loss) => {
                 places.lease.mark(loss);
-                later.loss = Some((places.lease.clone(), loss));
+                deferred.loss = Some((places.lease.clone(), loss));
             }
         }
     }
 
-    fn finish_report(self: &Arc<Self>, Later { woken, requests, loss }: Later) {
+    fn finish_report(self: &Arc<Self>, Deferred { woken, requests, loss }: Deferred) {
         if let Some((lease, loss)) = loss {
             if loss == Loss::Rewound {
                 lease.disown();
@@ -206,9 +212,9 @@ impl Core {
 
     fn new_places(&self, lease: &Arc<Lease>) -> Places {
         let (fence_key, fence_value, is_direct) = (self.fence_key(lease.id), self.fence_value(), self.direct.is_some());
-        let terms = Terms { lease: lease.id, fence_key, fence_value, is_direct, limits: Limits::USUAL };
+        let config = EngineConfig { lease: lease.id, fence_key, fence_value, is_direct, limits: Limits::USUAL };
         let (views, questions, given_up) = Default::default();
-        let engine = Engine::new(terms, self.numbers.clone());
+        let engine = Engine::new(config, self.numbers.clone());
         Places { lease: lease.clone(), engine, views, questions, given_up }
     }
 

@@ -55,7 +55,7 @@ enum Kept {
 
 /// Where a key lies.
 #[derive(Debug)]
-enum Place {
+enum KeyName {
     Named(String),
     /// Below this prefix, with the lease and this number as its name.
     Numbered {
@@ -64,7 +64,7 @@ enum Place {
     },
 }
 
-impl Place {
+impl KeyName {
     fn number(&self) -> Option<u64> {
         match self {
             Self::Named(_) => None,
@@ -83,23 +83,23 @@ impl Place {
 impl OwnKey {
     /// The key of this name. It is not written yet.
     pub(crate) fn named(core: &Arc<Core>, key: String) -> Self {
-        Self::new(core, Place::Named(key), Kept::WithSession)
+        Self::new(core, KeyName::Named(key), Kept::WithSession)
     }
 
     /// A key below `prefix` that no other key of the session shares. It is not written yet.
     pub(crate) fn below(core: &Arc<Core>, prefix: String) -> Self {
-        Self::new(core, Place::Numbered { prefix, number: core.numbers.take() }, Kept::WithSession)
+        Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, Kept::WithSession)
     }
 
     /// A message to other sessions, in a key below `prefix`. It is not written yet. Once `lease` is lost, it is never
     /// written again.
     pub(crate) fn message(core: &Arc<Core>, lease: &Arc<Lease>, prefix: String) -> Self {
-        Self::new(core, Place::Numbered { prefix, number: core.numbers.take() }, Kept::WithLease(lease.clone()))
+        Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, Kept::WithLease(lease.clone()))
     }
 
-    fn new(core: &Arc<Core>, place: Place, kept: Kept) -> Self {
+    fn new(core: &Arc<Core>, place: KeyName, kept: Kept) -> Self {
         let (orders, todo) = mpsc::unbounded_channel();
-        let keeper = Keeper {
+        let keeper = KeyTask {
             core: core.clone(),
             writer: KeyWriter::new(String::new()),
             place,
@@ -149,9 +149,9 @@ impl OwnKey {
 }
 
 /// The task of one key.
-struct Keeper {
+struct KeyTask {
     core: Arc<Core>,
-    place: Place,
+    place: KeyName,
     kept: Kept,
     writer: KeyWriter,
     /// The value that the key should have, after the first write.
@@ -165,7 +165,7 @@ struct Keeper {
     delays: Delays,
 }
 
-impl Keeper {
+impl KeyTask {
     async fn run(
         mut self,
         mut orders: UnboundedReceiver<Order>,

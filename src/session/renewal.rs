@@ -31,12 +31,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Keeps a session's lease over a connection, which may be its own. Ends the session with the task that owns it,
 /// however that ends: with its runtime, at the worst.
-pub(super) struct Keeper {
+pub(super) struct Renewer {
     pub(super) core: Arc<Core>,
     pub(super) requests: Requests,
 }
 
-impl Drop for Keeper {
+impl Drop for Renewer {
     fn drop(&mut self) {
         self.core.finish();
         if let Some((keys, expires_in)) = self.core.take_orphans().filter(|(_, expires_in)| !expires_in.is_zero()) {
@@ -48,28 +48,28 @@ impl Drop for Keeper {
 }
 
 /// Renews leases until the session is closed or its last handle is dropped.
-pub(super) async fn run(keeper: &Keeper, mut lease: Arc<Lease>) {
-    let core = &keeper.core;
+pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
+    let core = &renewer.core;
     loop {
         let failure = RenewalFailure::default();
         let loss = tokio::select! {
             biased;
             () = core.closing.cancelled() => Loss::Closed,
-            loss = watchdog(keeper, &lease, &failure) => loss,
-            loss = streams::renew(core, &keeper.requests, &lease, &failure) => loss,
+            loss = watchdog(renewer, &lease, &failure) => loss,
+            loss = streams::renew(core, &renewer.requests, &lease, &failure) => loss,
         };
         lease.end(loss);
         core.check_lease();
         core.set_health(Health::Lost(loss));
         if loss == Loss::Closed {
-            close(keeper, &lease).await;
+            close(renewer, &lease).await;
             break;
         }
         tracing::warn!(lease = lease.id, %loss, "the session lost its lease and asks for a new one");
         let last = lease.id;
         core.phase.send_replace(Phase::Between { last, refusal: None });
         drop(lease);
-        let Some(next) = grant(keeper).await else { break };
+        let Some(next) = grant(renewer).await else { break };
         lease = next;
         tracing::info!(lease = lease.id, "the session has a new lease");
         core.begin(&lease);
@@ -79,11 +79,11 @@ pub(super) async fn run(keeper: &Keeper, mut lease: Arc<Lease>) {
 }
 
 /// Returns the next lease, or `None` if the session was closed before there was one.
-async fn grant(keeper: &Keeper) -> Option<Arc<Lease>> {
-    let core = &keeper.core;
+async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
+    let core = &renewer.core;
     let mut delays = retry::delays();
     loop {
-        let mut granting = pin!(keeper.grant(core.call_limit));
+        let mut granting = pin!(renewer.grant(core.call_limit));
         let granted = tokio::select! {
             biased;
             granted = &mut granting => granted,
@@ -115,7 +115,7 @@ async fn grant(keeper: &Keeper) -> Option<Arc<Lease>> {
 }
 
 /// Reports jeopardy, and the deadline when it passes.
-async fn watchdog(Keeper { core, requests }: &Keeper, lease: &Lease, failure: &RenewalFailure) -> Loss {
+async fn watchdog(Renewer { core, requests }: &Renewer, lease: &Lease, failure: &RenewalFailure) -> Loss {
     loop {
         if let Some(loss) = lease.loss() {
             return loss;
@@ -142,8 +142,8 @@ async fn watchdog(Keeper { core, requests }: &Keeper, lease: &Lease, failure: &R
 
 /// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Tries until the lease has
 /// expired by itself.
-async fn close(keeper: &Keeper, lease: &Lease) {
-    let core = &keeper.core;
+async fn close(renewer: &Renewer, lease: &Lease) {
+    let core = &renewer.core;
     core.phase.send_replace(Phase::Closing { last: lease.id });
     let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
     core.runs.close();
@@ -152,21 +152,21 @@ async fn close(keeper: &Keeper, lease: &Lease) {
         let _ = timeout(remaining(), core.runs.wait()).await;
     }
     let expires_in = (lease.sent() + lease.ttl).since(Moment::now());
-    if timeout(expires_in, revoke(keeper, lease)).await.is_err() {
+    if timeout(expires_in, revoke(renewer, lease)).await.is_err() {
         tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
     }
 }
 
 /// Repeats the request until etcd no longer knows the lease.
-async fn revoke(keeper: &Keeper, lease: &Lease) {
+async fn revoke(renewer: &Renewer, lease: &Lease) {
     let mut delays = retry::delays();
     loop {
-        let mut client = keeper.requests.client.lease_client();
-        match keeper.requests.call(client.revoke(lease.id)).await {
+        let mut client = renewer.requests.client.lease_client();
+        match renewer.requests.call(client.revoke(lease.id)).await {
             Ok(_) => return,
             Err(Some(error)) if verdict(&error) == Verdict::NoLease => return,
             Err(Some(error)) if verdict(&error) == Verdict::Reauthenticate => {
-                drop(keeper.requests.reauthenticate().await)
+                drop(renewer.requests.reauthenticate().await)
             }
             Err(_) => {}
         }
@@ -174,7 +174,7 @@ async fn revoke(keeper: &Keeper, lease: &Lease) {
     }
 }
 
-impl Keeper {
+impl Renewer {
     /// Asks for a lease and puts its fence key, within `limit`.
     pub(super) async fn grant(&self, limit: Duration) -> Result<Arc<Lease>> {
         let until = Instant::now() + limit;

@@ -8,10 +8,10 @@
 
 use std::sync::Arc;
 
-use super::{Common, Place, Queue, Stage, Step, TRIES};
+use super::{Context, Place, Queue, Stage, Step, TRIES};
 use crate::engine::line::Span;
 use crate::engine::messages::{
-    ALL, End, Failure, Listed, Listing, News, Op, Output, Patience, PlaceId, Reply, Request, Way, Wish,
+    ALL, End, EnterMode, Failure, Listed, Listing, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish,
 };
 use crate::error::Loss;
 use crate::name::{Key, Revision};
@@ -19,18 +19,18 @@ use crate::name::{Key, Revision};
 impl Queue {
     pub(in crate::engine) fn acquire(
         &mut self,
-        common: &mut Common,
-        &Wish { rule, patience, .. }: &Wish,
+        context: &mut Context,
+        &Wish { rule, mode, .. }: &Wish,
         fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision),
     ) -> (PlaceId, Key) {
-        let (id, number) = (common.next_id(), common.numbers.take());
-        let key = self.name.key(rule.lane().prefix(), common.terms.lease, number);
+        let (id, number) = (context.next_id(), context.numbers.take());
+        let key = self.name.key(rule.lane().prefix(), context.config.lease, number);
         let (value, taken_at) = fill(&key);
-        common.numbers.date(number, taken_at);
-        let (step, tries) = match patience {
-            Patience::Wait => (Step::Enter, None),
-            Patience::Try => (Step::Try(0), Some(TRIES)),
-            Patience::TryAfterList => (Step::Peek(rule.permits as usize + 1), Some(TRIES)),
+        context.numbers.date(number, taken_at);
+        let (step, tries) = match mode {
+            WaitMode::Wait => (Step::Enter, None),
+            WaitMode::Try => (Step::Try(0), Some(TRIES)),
+            WaitMode::TryAfterList => (Step::Peek(rule.permits as usize + 1), Some(TRIES)),
         };
         let place = Place {
             key: key.clone(),
@@ -54,59 +54,59 @@ impl Queue {
         (id, key)
     }
 
-    pub(super) fn send_steps(&mut self, common: &mut Common) {
-        while common.turns > 0
+    pub(super) fn send_steps(&mut self, context: &mut Context) {
+        while context.turns > 0
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
             let enter = |way| Op::Enter { key: place.key.clone(), value: place.value.clone(), way };
-            let limit = common.terms.limits.list.max(place.rule.permits as usize);
+            let limit = context.config.limits.list.max(place.rule.permits as usize);
             let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
             let op = match place.step {
-                Step::Enter if place.tries.is_some() => enter(Way::Listing(ALL)),
+                Step::Enter if place.tries.is_some() => enter(EnterMode::Listing(ALL)),
                 // It has to wait for another place of the session in any case.
-                Step::Enter if self.first().is_some_and(is_alike) => enter(Way::Blind),
+                Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::Blind),
                 // A list that would be cut off is not worth its cost.
-                Step::Enter if self.facts.length > limit => enter(Way::Listing(1)),
-                Step::Enter => enter(Way::Listing(limit)),
-                Step::Try(known) => enter(Way::IfNoneAfter(known)),
+                Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
+                Step::Enter => enter(EnterMode::Listing(limit)),
+                Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },
                 Step::Fence => Op::Fence,
-                Step::Vet => Op::Vet,
+                Step::CheckKind => Op::CheckKind,
             };
             self.place(id).has_request = true;
-            self.send(common, id, op);
+            self.send(context, id, op);
         }
     }
 
-    pub(super) fn step_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
+    pub(super) fn step_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         let (id, place) = (request.place, self.place(request.place));
         place.has_request = false;
         place.may_exist |= matches!(reply, Reply::Entered { .. } | Reply::Failed(Failure::Full));
         if place.stage == Stage::Ended {
-            return self.leave(common, id);
+            return self.leave(context, id);
         }
         match (reply, &request.op) {
-            (Reply::Entered { created, at, listing }, _) => self.entered(common, request, created, at, listing),
-            (Reply::Listed(listing), Op::Vet) => self.vetted(common, id, &listing),
-            (Reply::Listed(listing), _) => self.peeked(common, id, &listing),
+            (Reply::Entered { created, at, listing }, _) => self.entered(context, request, created, at, listing),
+            (Reply::Listed(listing), Op::CheckKind) => self.vetted(context, id, &listing),
+            (Reply::Listed(listing), _) => self.peeked(context, id, &listing),
             (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
             (Reply::Fenced(Some(found)), _) if found < request.fence => {
-                common.outputs.push(Output::EndLease(Loss::Rewound));
+                context.outputs.push(Output::EndLease(Loss::Rewound));
             }
             (Reply::Fenced(Some(fence)) | Reply::Written { at: fence, .. }, _) => {
-                common.fence = common.fence.max(fence);
-                self.resume(common, id);
+                context.fence = context.fence.max(fence);
+                self.resume(context, id);
             }
             (Reply::Failed(Failure::Never), _) if place.stage == Stage::Holds => {}
-            (Reply::Failed(Failure::Never), _) => self.end(common, id, End::Refused),
+            (Reply::Failed(Failure::Never), _) => self.end(context, id, End::Refused),
             (Reply::Failed(_), _) => self.due.push_front(id),
         }
     }
 
     fn entered(
         &mut self,
-        common: &mut Common,
+        context: &mut Context,
         sent: &Request,
         created: Revision,
         at: Revision,
@@ -115,41 +115,41 @@ impl Queue {
         let id = sent.place;
         let Place { ref key, rule, step, tries, .. } = *self.places[&id];
         let own =
-            Listed { key: key.clone(), created, lease: common.terms.lease, stated: Some(rule.stated()), seal: None };
+            Listed { key: key.clone(), created, lease: context.config.lease, stated: Some(rule.stated()), seal: None };
         let ahead = listing.as_ref().map_or(self.line.len().max(self.facts.length), |listing| listing.length);
-        if !self.saw(common, own, at) {
-            return self.end(common, id, End::KeyGone);
+        if !self.saw(context, own, at) {
+            return self.end(context, id, End::KeyGone);
         }
-        common.tell(id, News::Entered { created, ahead: tries.is_none().then_some(ahead) });
+        context.tell(id, PlaceEvent::Entered { created, ahead: tries.is_none().then_some(ahead) });
         self.waits.young[0].push(id);
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
         if matches!(step, Step::Try(_)) || listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
-            common.tell(id, News::Granted(None));
+            context.tell(id, PlaceEvent::Granted(None));
         } else if tries.is_some() {
-            self.end(common, id, End::NotFree);
+            self.end(context, id, End::NotFree);
         } else {
             self.advance(id, Stage::Waits(created));
             if !self.vet(id, listing.as_ref().map_or(&[], |listing| &listing.keys)) {
-                self.resume(common, id);
+                self.resume(context, id);
             }
         }
         let Some(listing) = listing else { return };
         self.facts.length = listing.length;
-        self.facts.is_familiar &= listing.length > common.terms.limits.list;
+        self.facts.is_familiar &= listing.length > context.config.limits.list;
         // In key order, a list that was cut off does not say who is next.
         if listing.cut.is_none() {
-            self.learn(common, sent, listing, Span { since: 0, until: at });
+            self.learn(context, sent, listing, Span { since: 0, until: at });
         }
     }
 
     /// Decides on a try, from the keys that it would have to wait for.
-    fn peeked(&mut self, common: &mut Common, id: PlaceId, listing: &Listing) {
+    fn peeked(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
         if self.vet(id, &listing.keys) {
             return;
         }
         if !self.has_room(id, listing, Revision::MAX) {
-            return self.end(common, id, End::NotFree);
+            return self.end(context, id, End::NotFree);
         }
         let step = match &mut self.place(id).tries {
             _ if listing.cut.is_some() => Step::Peek(ALL),
@@ -176,31 +176,31 @@ impl Queue {
         if asks {
             place.is_vetted = true;
             self.waits.untold.retain(|other| *other != id);
-            self.take_step(id, Step::Vet);
+            self.take_step(id, Step::CheckKind);
         }
         asks
     }
 
-    fn vetted(&mut self, common: &mut Common, id: PlaceId, listing: &Listing) {
+    fn vetted(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
         let Place { rule, stage, .. } = *self.places[&id];
         let oldest = listing.keys.iter().filter(|listed| listed.stated.is_some()).min_by_key(|listed| listed.created);
         match oldest.and_then(|oldest| rule.mismatch(oldest.stated)) {
             Some(error) if stage != Stage::Holds => {
-                common.tell(id, News::Error(error));
-                self.end(common, id, End::Refused);
+                context.tell(id, PlaceEvent::Error(error));
+                self.end(context, id, End::Refused);
             }
-            _ => self.resume(common, id),
+            _ => self.resume(context, id),
         }
     }
 
     /// Lets a place go on when neither the fence nor another kind of lock is in its way.
-    fn resume(&mut self, common: &mut Common, id: PlaceId) {
+    fn resume(&mut self, context: &mut Context, id: PlaceId) {
         match *self.places[&id] {
             Place { stage: Stage::Enters, tries: Some(1..), .. } => self.take_step(id, Step::Try(0)),
             Place { stage: Stage::Enters, .. } => self.take_step(id, Step::Enter),
             Place { stage: Stage::Waits(_), .. } => {
                 self.waits.untold.push(id);
-                common.tell(id, News::Queued);
+                context.tell(id, PlaceEvent::Queued);
             }
             Place { stage: Stage::Holds | Stage::Ended, .. } => {}
         }

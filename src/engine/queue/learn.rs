@@ -4,14 +4,14 @@
 //! 2. A list proves a deletion only for keys that it would have shown, and that were not seen later.
 //! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
 
-use super::{Common, Facts, Place, Queue, Stage, Step, TRIES};
+use super::{Context, Facts, Place, Queue, Stage, Step, TRIES};
 use crate::engine::line::{Absence, Span};
-use crate::engine::messages::{Cause, End, Failure, Listed, Listing, News, Op, Output, Reply, Request};
+use crate::engine::messages::{Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request};
 use crate::error::{Error, Loss, code};
 use crate::name::{Key, Revision};
 
 impl Queue {
-    pub(super) fn read_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
+    pub(super) fn read_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         self.waits.read = None;
         match (reply, &request.op) {
             (Reply::Listed(listing), &Op::List { until, .. }) => {
@@ -19,27 +19,27 @@ impl Queue {
                 let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
                 self.facts.length = listing.length;
                 self.waits.open_lists += 1;
-                self.learn(common, request, listing, span);
+                self.learn(context, request, listing, span);
             }
             (Reply::Listed(Listing { at, keys, .. }), &Op::Check(lane)) => {
                 for listed in keys {
                     // This list has no values.
                     let Some(id) = self.owners.get(&listed.key) else { continue };
-                    let (lease, stated) = (common.terms.lease, Some(self.places[id].rule.stated()));
-                    self.saw(common, Listed { lease, stated, ..listed }, at);
+                    let (lease, stated) = (context.config.lease, Some(self.places[id].rule.stated()));
+                    self.saw(context, Listed { lease, stated, ..listed }, at);
                 }
                 for (key, created) in self.line.unseen(lane, Span { since: 0, until: at }, at) {
                     if self.owners.contains_key(&key) {
-                        self.gone(common, &key, Absence { until: created, at });
+                        self.gone(context, &key, Absence { until: created, at });
                     }
                 }
                 self.waits.unwatched[lane as usize].iter_mut().for_each(|since| *since = at);
                 self.listed_at(request, at);
             }
             (Reply::Failed(Failure::Never), _) => match self.first() {
-                Some((_, first)) if first == request.place => self.end(common, first, End::Refused),
+                Some((_, first)) if first == request.place => self.end(context, first, End::Refused),
                 Some(_) => {}
-                None => self.trust_lease(common),
+                None => self.trust_lease(context),
             },
             // It is sent again if it is still needed.
             _ => {}
@@ -47,14 +47,14 @@ impl Queue {
     }
 
     /// Takes over a list that has all keys of a span that the rule of its request waits for.
-    pub(super) fn learn(&mut self, common: &mut Common, request: &Request, listing: Listing, span: Span) {
+    pub(super) fn learn(&mut self, context: &mut Context, request: &Request, listing: Listing, span: Span) {
         let Listing { at, keys, .. } = listing;
         for listed in keys {
-            self.saw(common, listed, at);
+            self.saw(context, listed, at);
         }
         for &lane in request.rule.waits_for() {
             for (key, created) in self.line.unseen(lane, span, at) {
-                self.gone(common, &key, Absence { until: created, at });
+                self.gone(context, &key, Absence { until: created, at });
             }
             self.line.complete(lane, span, |key| self.owners.contains_key(key));
         }
@@ -67,37 +67,37 @@ impl Queue {
     }
 
     /// Notes that a key existed at a revision. Returns `false` if it is known to be gone.
-    pub(super) fn saw(&mut self, common: &mut Common, listed: Listed, at: Revision) -> bool {
+    pub(super) fn saw(&mut self, context: &mut Context, listed: Listed, at: Revision) -> bool {
         let key = &listed.key;
         if self.line.created(key).is_some_and(|known| known < listed.created) {
-            self.gone(common, key, Absence { until: listed.created - 1, at: listed.created });
+            self.gone(context, key, Absence { until: listed.created - 1, at: listed.created });
         }
         if let Some(&id) = self.owners.get(key) {
             let Place { taken_at, stage, .. } = *self.places[&id];
             let doubted = self.line.created(key).filter(|_| self.line.seen(key) == 0);
             // An earlier key of this name has outlived its deletion. In an older reply, it is a key like any other.
             if (listed.created..=at).contains(&taken_at) || Some(listed.created) < doubted {
-                common.outputs.push(Output::EndLease(Loss::Rewound));
+                context.outputs.push(Output::EndLease(Loss::Rewound));
                 return false;
             }
             self.facts.alive = self.facts.alive.max(at);
             if stage == Stage::Holds && doubted.is_some() {
-                common.tell(id, News::Granted(None));
+                context.tell(id, PlaceEvent::Granted(None));
             }
         }
         let lease = listed.lease;
-        self.line.saw(listed, at).map_err(|at| self.made_room(common, lease, at)).is_ok()
+        self.line.saw(listed, at).map_err(|at| self.made_room(context, lease, at)).is_ok()
     }
 
     /// A key with this lease was gone at this revision.
-    fn made_room(&mut self, common: &Common, lease: i64, at: Revision) {
+    fn made_room(&mut self, context: &Context, lease: i64, at: Revision) {
         (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some(Cause::Event));
-        if [0, common.terms.lease].contains(&lease) {
+        if [0, context.config.lease].contains(&lease) {
             self.facts.alarm = self.facts.alarm.max(at);
         }
     }
 
-    pub(in crate::engine) fn gone(&mut self, common: &mut Common, key: &Key, absence: Absence) {
+    pub(in crate::engine) fn gone(&mut self, context: &mut Context, key: &Key, absence: Absence) {
         if let Some(&last_sent) = self.requests.keys().next_back() {
             self.line.remember(key, absence, last_sent);
         }
@@ -106,22 +106,22 @@ impl Queue {
         if was_given {
             return self.facts.given = self.facts.given.max(absence.at);
         }
-        self.made_room(common, listed.lease, absence.at);
+        self.made_room(context, listed.lease, absence.at);
         if let Some(&id) = self.owners.get(key)
             && let place = self.place(id)
             && matches!(place.stage, Stage::Waits(_) | Stage::Holds)
         {
             // It leaves like any other place: a rewind may have brought back an earlier key of its name.
             place.may_vanish = true;
-            self.end(common, id, End::KeyGone);
+            self.end(context, id, End::KeyGone);
         }
     }
 
-    pub(in crate::engine) fn receipt(&mut self, common: &Common, key: &Key, created: Revision) {
+    pub(in crate::engine) fn receipt(&mut self, context: &Context, key: &Key, created: Revision) {
         if self.line.created(key) == Some(created) {
             let released = self.facts.released.max(created);
             self.facts =
-                Facts { released, new_receipt: Some(common.last_id), cause: Some(Cause::Receipt), ..self.facts };
+                Facts { released, new_receipt: Some(context.last_id), cause: Some(Cause::Receipt), ..self.facts };
         }
     }
 
@@ -132,31 +132,31 @@ impl Queue {
     }
 
     /// Nobody can wait without a watch.
-    pub(in crate::engine) fn denied(&mut self, common: &mut Common, key: &Key, reason: &str) {
+    pub(in crate::engine) fn denied(&mut self, context: &mut Context, key: &Key, reason: &str) {
         if self.waits.watches.remove(key).is_some() {
             while let Some((_, id)) = self.first() {
-                common.tell(id, News::Error(Error::told(code::PERMISSION_DENIED, reason)));
-                self.end(common, id, End::Refused);
+                context.tell(id, PlaceEvent::Error(Error::told(code::PERMISSION_DENIED, reason)));
+                self.end(context, id, End::Refused);
             }
-            self.trust_lease(common);
+            self.trust_lease(context);
         }
     }
 
     /// The session may not read its keys. Holds go on, and learn of their end only from the lease.
-    fn trust_lease(&mut self, common: &mut Common) {
+    fn trust_lease(&mut self, context: &mut Context) {
         self.waits.unwatched = [None; 2];
         let holders = self.places.iter().filter(|(_, place)| place.stage == Stage::Holds);
-        holders.for_each(|(id, _)| common.tell(*id, News::Granted(None)));
+        holders.for_each(|(id, _)| context.tell(*id, PlaceEvent::Granted(None)));
     }
 
-    pub(in crate::engine) fn interrupted(&mut self, common: &mut Common) {
+    pub(in crate::engine) fn interrupted(&mut self, context: &mut Context) {
         while let Some(&id) = self.requests.keys().next_back() {
-            self.conclude(common, id, Reply::Failed(Failure::Unknown));
+            self.conclude(context, id, Reply::Failed(Failure::Unknown));
         }
         self.line.forget(|key| self.owners.contains_key(key));
         self.facts = Facts::default();
         self.waits.watches.values_mut().for_each(|from| *from = None);
-        self.ask(common, None);
+        self.ask(context, None);
         for (id, place) in &mut self.places {
             match (place.stage, place.tries) {
                 // The room that a try has seen is no condition that it can rely on any more.
@@ -165,7 +165,7 @@ impl Queue {
                 _ => {}
             }
             if place.stage == Stage::Holds {
-                common.tell(*id, News::Doubted);
+                context.tell(*id, PlaceEvent::Doubted);
             }
         }
     }

@@ -8,47 +8,49 @@
 
 use std::mem::take;
 
-use super::{Common, Place, Queue, Stage};
+use super::{Context, Place, Queue, Stage};
 use crate::engine::line::Absence;
-use crate::engine::messages::{Cause, Deletion, End, Failure, HandOver, News, Op, Output, PlaceId, Reply, Request};
+use crate::engine::messages::{
+    Cause, Deletion, End, Failure, HandOver, Op, Output, PlaceEvent, PlaceId, Reply, Request,
+};
 use crate::error::Loss;
 
 /// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
 const BATCHES: usize = 2;
 
 impl Queue {
-    pub(in crate::engine) fn release(&mut self, common: &mut Common, id: PlaceId, hand_over: HandOver) {
+    pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_over: HandOver) {
         let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { return };
         if place.stage == Stage::Holds && hand_over == HandOver::AtOnce && place.rule.hands_over() {
             self.line.give(&place.key);
             self.facts.cause = Some(Cause::Memory);
             if place.rule.gives_receipts() {
-                common.tell(id, News::Gave);
+                context.tell(id, PlaceEvent::HandedOver);
             }
         }
-        self.end(common, id, End::Released);
+        self.end(context, id, End::Released);
     }
 
-    pub(super) fn end(&mut self, common: &mut Common, id: PlaceId, end: End) {
+    pub(super) fn end(&mut self, context: &mut Context, id: PlaceId, end: End) {
         self.advance(id, Stage::Ended);
-        common.tell(id, News::Ended(end));
+        context.tell(id, PlaceEvent::Ended(end));
         if !self.places[&id].has_request {
-            self.leave(common, id);
+            self.leave(context, id);
         }
     }
 
-    pub(super) fn leave(&mut self, common: &mut Common, id: PlaceId) {
+    pub(super) fn leave(&mut self, context: &mut Context, id: PlaceId) {
         self.place(id).failures = 0;
         match &*self.places[&id] {
             Place { may_reappear: true, key, .. } => self.exits.fenced.push_back(key.clone()),
             Place { may_exist: true, key, .. } => self.exits.plain.push_back(key.clone()),
-            _ => self.forget(common, id),
+            _ => self.forget(context, id),
         }
     }
 
-    pub(super) fn send_deletions(&mut self, common: &mut Common) {
+    pub(super) fn send_deletions(&mut self, context: &mut Context) {
         // etcd may allow fewer operations in a transaction than usual.
-        let size = self.exits.refused.map_or(common.terms.limits.batch, |refused| (refused / 2).max(1));
+        let size = self.exits.refused.map_or(context.config.limits.batch, |refused| (refused / 2).max(1));
         loop {
             let (keys, fence) = if !self.exits.fenced.is_empty() {
                 (&mut self.exits.fenced, true)
@@ -58,12 +60,12 @@ impl Queue {
                 return;
             };
             let keys: Vec<_> = keys.drain(..size.min(keys.len())).collect();
-            let request = self.send(common, self.owners[&keys[0]], Op::Leave { keys, fence });
+            let request = self.send(context, self.owners[&keys[0]], Op::Leave { keys, fence });
             self.exits.batches.extend((!fence).then_some(request));
         }
     }
 
-    pub(super) fn deletion_answered(&mut self, common: &mut Common, request: &Request, reply: Reply) {
+    pub(super) fn deletion_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
         self.exits.batches.retain(|batch| *batch != request.id);
         let Reply::Written { at, existed } = reply else {
@@ -80,10 +82,10 @@ impl Queue {
         };
         // Within one history, a write has a new revision. With the old one, the fence would stop no late request.
         if fence && at <= request.fence {
-            return common.outputs.push(Output::EndLease(Loss::Rewound));
+            return context.outputs.push(Output::EndLease(Loss::Rewound));
         }
         if fence {
-            common.fence = common.fence.max(at);
+            context.fence = context.fence.max(at);
         }
         for (key, existed) in keys.iter().zip(existed) {
             let id = self.owners[key];
@@ -91,40 +93,41 @@ impl Queue {
             if existed {
                 self.facts.alive = self.facts.alive.max(at);
             }
-            self.gone(common, key, Absence { until: at, at });
-            common.tell(id, News::Left(if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey }));
+            self.gone(context, key, Absence { until: at, at });
+            context
+                .tell(id, PlaceEvent::Left(if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey }));
             if may_reappear && !fence {
                 self.exits.fenced.push_back(key.clone());
             } else {
-                self.forget(common, id);
+                self.forget(context, id);
             }
         }
     }
 
     /// The key of the place does not exist, and no request can create it in this history.
-    fn forget(&mut self, common: &mut Common, id: PlaceId) {
+    fn forget(&mut self, context: &mut Context, id: PlaceId) {
         let Place { key, number, may_vanish, may_reappear, .. } =
             *self.places.remove(&id).expect("a place is forgotten once");
         self.owners.remove(&key);
         if may_vanish || may_reappear {
-            common.numbers.retire(number)
+            context.numbers.retire(number)
         } else {
-            common.numbers.give_back(number)
+            context.numbers.give_back(number)
         }
-        common.tell(id, News::Forgotten);
+        context.tell(id, PlaceEvent::Forgotten);
     }
 
     /// etcd deletes the keys with the lease. The next keys have another lease in their names, so no late request can
     /// reach them.
-    pub(in crate::engine) fn lease_lost(mut self, common: &mut Common) {
+    pub(in crate::engine) fn lease_lost(mut self, context: &mut Context) {
         for (id, place) in take(&mut self.places) {
             if place.stage != Stage::Ended {
-                common.tell(id, News::Ended(End::LeaseLost));
+                context.tell(id, PlaceEvent::Ended(End::LeaseLost));
             }
-            common.numbers.give_back(place.number);
-            common.tell(id, News::Forgotten);
+            context.numbers.give_back(place.number);
+            context.tell(id, PlaceEvent::Forgotten);
         }
-        self.watch_only(common, &[]);
-        self.ask(common, None);
+        self.watch_only(context, &[]);
+        self.ask(context, None);
     }
 }

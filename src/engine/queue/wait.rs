@@ -10,9 +10,9 @@
 use std::collections::btree_map::Entry;
 use std::mem::take;
 
-use super::{Common, Place, Queue, Stage};
+use super::{Context, Place, Queue, Stage};
 use crate::engine::line::Span;
-use crate::engine::messages::{ALL, Listed, News, Op, Output, PlaceId};
+use crate::engine::messages::{ALL, Listed, Op, Output, PlaceEvent, PlaceId};
 use crate::engine::rule::{Lane, Rule};
 use crate::name::{Key, Revision};
 
@@ -39,7 +39,7 @@ enum Cover {
 
 impl Queue {
     /// Lets all hold who can, and sees to it that the next one hears when it can.
-    pub(super) fn serve_waiters(&mut self, common: &mut Common) {
+    pub(super) fn serve_waiters(&mut self, context: &mut Context) {
         while let Some((created, id)) = self.first() {
             let rule = self.places[&id].rule;
             match self.outlook(created, rule) {
@@ -51,25 +51,25 @@ impl Queue {
                         self.facts.is_familiar = rule.hands_over();
                     }
                     self.waits.open_lists = 0;
-                    common.tell(id, News::Granted(self.facts.cause));
+                    context.tell(id, PlaceEvent::Granted(self.facts.cause));
                     continue;
                 }
                 // The reply to a deletion will show that the lease lives, for less than a list of all own keys.
                 Outlook::Free if self.own_cover(id) == Cover::Whole && !self.exits.batches.is_empty() => {}
-                Outlook::Free => self.read(common, id, Op::Check(rule.lane())),
-                Outlook::Blocked { by, is_enough } => self.follow(common, (created, id), &by, is_enough),
+                Outlook::Free => self.read(context, id, Op::Check(rule.lane())),
+                Outlook::Blocked { by, is_enough } => self.follow(context, (created, id), &by, is_enough),
                 // One list serves all places that wait by now.
                 Outlook::Unknown if self.waits.places.len() > 1 && self.line.complete_for(rule).until < created - 1 => {
-                    self.read(common, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
+                    self.read(context, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
                 }
-                Outlook::Unknown => self.list(common, (created, id)),
+                Outlook::Unknown => self.list(context, (created, id)),
             }
-            return self.watch_lane(common, rule.lane(), None);
+            return self.watch_lane(context, rule.lane(), None);
         }
         self.waits.untold.clear();
         self.waits.open_lists = 0;
-        self.watch_only(common, &[]);
-        self.ask(common, None);
+        self.watch_only(context, &[]);
+        self.ask(context, None);
     }
 
     /// Adds up the weights of the keys before a place, the newest first.
@@ -106,19 +106,19 @@ impl Queue {
     }
 
     /// Watches the keys that are in the way of the first place, and reads what the watches cannot tell.
-    fn follow(&mut self, common: &mut Common, first: (Revision, PlaceId), by: &[Listed], mut is_enough: bool) {
+    fn follow(&mut self, context: &mut Context, first: (Revision, PlaceId), by: &[Listed], mut is_enough: bool) {
         let (id, rule) = (first.1, self.places[&first.1].rule);
         self.vet(id, by);
         for id in take(&mut self.waits.untold).into_iter().filter(|id| self.places.contains_key(id)) {
-            common.tell(id, News::Behind);
+            context.tell(id, PlaceEvent::Behind);
         }
         if let Some(stray) = by.iter().find(|listed| listed.lease == 0)
             && self.waits.stray.replace((id, stray.created)) != Some((id, stray.created))
         {
-            common.tell(id, News::Stray(stray.key.clone(), stray.created));
+            context.tell(id, PlaceEvent::Stray(stray.key.clone(), stray.created));
         }
-        self.ask(common, by.first().filter(|newest| rule.hands_over() && newest.lease != common.terms.lease));
-        self.watch_only(common, by);
+        self.ask(context, by.first().filter(|newest| rule.hands_over() && newest.lease != context.config.lease));
+        self.watch_only(context, by);
         let is_new = self.waits.followed.replace(id) != Some(id);
         let mut cover = Cover::Whole;
         for Listed { key, .. } in by.iter().filter(|listed| !self.owners.contains_key(&listed.key)) {
@@ -130,7 +130,7 @@ impl Queue {
                 }
                 watch.insert(None);
                 let is_own = self.own.contains(key);
-                common.outputs.push(if is_own {
+                context.outputs.push(if is_own {
                     Output::WatchOwn(key.clone(), None)
                 } else {
                     Output::Watch(key.clone())
@@ -139,50 +139,50 @@ impl Queue {
             cover = cover.max(self.cover(key, self.line.seen(key)));
         }
         if !is_enough {
-            return self.list(common, first);
+            return self.list(context, first);
         }
         self.waits.open_lists = 0;
         // One read for all watches, when the last of them has begun.
         match (cover, self.own_cover(id)) {
-            (Cover::Late, Cover::Whole | Cover::Late) => self.list(common, first),
-            (Cover::Whole, Cover::Late) => self.read(common, id, Op::Check(rule.lane())),
+            (Cover::Late, Cover::Whole | Cover::Late) => self.list(context, first),
+            (Cover::Whole, Cover::Late) => self.read(context, id, Op::Check(rule.lane())),
             _ => {}
         }
     }
 
-    fn list(&mut self, common: &mut Common, (until, id): (Revision, PlaceId)) {
+    fn list(&mut self, context: &mut Context, (until, id): (Revision, PlaceId)) {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
         let limit = self.places[&id].rule.permits as usize + 3 + self.places.len() - self.waits.places.len();
         let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.open_lists));
         // Values tell kinds, weights and seals.
-        let values = !self.facts.is_familiar || !self.places[&id].rule.is_exclusive() || common.terms.is_direct;
-        self.read(common, id, Op::List { until, limit, values });
+        let values = !self.facts.is_familiar || !self.places[&id].rule.is_exclusive() || context.config.is_direct;
+        self.read(context, id, Op::List { until, limit, values });
     }
 
-    fn read(&mut self, common: &mut Common, id: PlaceId, op: Op) {
-        if self.waits.read.is_none() && common.turns > 0 {
-            self.waits.read = Some((self.send(common, id, op), 0));
+    fn read(&mut self, context: &mut Context, id: PlaceId, op: Op) {
+        if self.waits.read.is_none() && context.turns > 0 {
+            self.waits.read = Some((self.send(context, id, op), 0));
         }
     }
 
     /// Asks the owner of this key for its receipt, if it gives one, and nobody else.
-    pub(super) fn ask(&mut self, common: &mut Common, newest: Option<&Listed>) {
+    pub(super) fn ask(&mut self, context: &mut Context, newest: Option<&Listed>) {
         let wanted = newest.and_then(|newest| Some((&newest.key, newest.created, newest.seal.as_ref()?)));
         let asked = wanted.map(|(key, created, _)| (key.clone(), created));
         if asked != self.waits.asked {
-            common.outputs.extend(std::mem::replace(&mut self.waits.asked, asked).map(|(key, _)| Output::Unask(key)));
-            common.outputs.extend(wanted.map(|(key, created, seal)| Output::Ask(key.clone(), created, seal.clone())));
+            context.outputs.extend(std::mem::replace(&mut self.waits.asked, asked).map(|(key, _)| Output::Unask(key)));
+            context.outputs.extend(wanted.map(|(key, created, seal)| Output::Ask(key.clone(), created, seal.clone())));
         }
     }
 
     /// Closes the watches of all other keys. Those of the session's own stay open while it has places.
-    pub(super) fn watch_only(&mut self, common: &mut Common, wanted: &[Listed]) {
+    pub(super) fn watch_only(&mut self, context: &mut Context, wanted: &[Listed]) {
         let mut wanted: Vec<&Key> = wanted.iter().map(|listed| &listed.key).collect();
         wanted.sort_unstable();
         self.waits.watches.retain(|key, _| {
             let is_needed = wanted.binary_search(&key).is_ok() || self.own.contains(key) && !self.places.is_empty();
-            common.outputs.extend((!is_needed).then(|| Output::Unwatch(key.clone())));
+            context.outputs.extend((!is_needed).then(|| Output::Unwatch(key.clone())));
             is_needed
         });
     }
@@ -202,25 +202,25 @@ impl Queue {
     }
 
     /// Sees to it that every place that is not young hears if somebody deletes its key.
-    pub(super) fn watch_own_keys(&mut self, common: &mut Common) {
+    pub(super) fn watch_own_keys(&mut self, context: &mut Context) {
         let Some(id) = self.first().map(|(_, id)| id).or(self.places.keys().next().copied()) else {
             return self.waits.unwatched = [None; 2];
         };
         for lane in Lane::BOTH {
             let Some(since) = self.waits.unwatched[lane as usize] else { continue };
             // Nobody waits for this watch, so it may begin in the past.
-            self.watch_lane(common, lane, (since > 0).then_some(since));
+            self.watch_lane(context, lane, (since > 0).then_some(since));
             match self.cover(&self.own[lane as usize], since) {
                 Cover::Whole => self.waits.unwatched[lane as usize] = None,
-                Cover::Late => self.read(common, id, Op::Check(lane)),
+                Cover::Late => self.read(context, id, Op::Check(lane)),
                 Cover::NotYet => {}
             }
         }
     }
 
-    fn watch_lane(&mut self, common: &mut Common, lane: Lane, after: Option<Revision>) {
+    fn watch_lane(&mut self, context: &mut Context, lane: Lane, after: Option<Revision>) {
         if let Entry::Vacant(watch) = self.waits.watches.entry(self.own[lane as usize].clone()) {
-            common.outputs.push(Output::WatchOwn(watch.key().clone(), after));
+            context.outputs.push(Output::WatchOwn(watch.key().clone(), after));
             watch.insert(None);
         }
     }

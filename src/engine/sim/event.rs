@@ -4,14 +4,14 @@ use super::etcd;
 use super::stream::StreamState;
 use super::world::{CLUSTER, Packet, World};
 use crate::engine::Engine;
-use crate::engine::messages::{Failure, HandOver, Notice, Op, Patience, Reply};
+use crate::engine::messages::{Failure, HandOver, Notice, Op, Reply, WaitMode};
 use crate::name::{Revision, fence_key};
 use crate::testing::fake::model::Model;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) enum Event {
     // By the number of a task.
-    Acquire(usize, Patience),
+    Acquire(usize, WaitMode),
     Release(usize, HandOver),
     Hurry(usize),
     /// A holder deletes its key with a transaction of its own, as in a transfer.
@@ -62,7 +62,7 @@ impl World {
     pub(in crate::engine) fn apply(&mut self, event: Event) -> Option<()> {
         self.tell(|| format!("{event:?}"));
         match event {
-            Event::Acquire(t, patience) => self.can_acquire(t).then(|| self.acquire(t, patience))?,
+            Event::Acquire(t, mode) => self.can_acquire(t).then(|| self.acquire(t, mode))?,
             Event::Release(t, _) | Event::Hurry(t) | Event::Resign(t) | Event::DeleteKey(t) => {
                 self.of_place(t, event)?
             }

@@ -3,7 +3,7 @@
 use super::etcd;
 use super::stream::StreamState;
 use super::world::{Heard, Task, World};
-use crate::engine::messages::{Cause, Deletion, End, News, Patience, PlaceId, Wish};
+use crate::engine::messages::{Cause, Deletion, End, PlaceEvent, PlaceId, WaitMode, Wish};
 use crate::engine::value::Value;
 use crate::kind::Kind;
 use crate::name::{Key, Revision};
@@ -56,21 +56,21 @@ impl Ledger {
 }
 
 impl World {
-    pub(super) fn check_news(&mut self, s: usize, id: PlaceId, news: &News) {
+    pub(super) fn check_news(&mut self, s: usize, id: PlaceId, news: &PlaceEvent) {
         let place = &self.sessions[s].places[&id].clone();
         if self.sessions[s].is_unaware {
             // It was true in the history before.
             return;
         }
         match *news {
-            News::Granted(cause) if !place.is_granted => self.check_grant(s, place, cause),
-            News::Granted(_) => {
+            PlaceEvent::Granted(cause) if !place.is_granted => self.check_grant(s, place, cause),
+            PlaceEvent::Granted(_) => {
                 let may_be_void = self.was_taken(place) || self.ledger.denied.contains(&s);
                 assert!(self.stands(place) || may_be_void, "task {} holds on without a key", place.task);
             }
-            News::Gave => assert!(place.is_granted, "task {} proves a release without a hold", place.task),
-            News::Ended(end) => self.check_reason(s, id, place, end),
-            News::Left(deletion) => {
+            PlaceEvent::HandedOver => assert!(place.is_granted, "task {} proves a release without a hold", place.task),
+            PlaceEvent::Ended(end) => self.check_reason(s, id, place, end),
+            PlaceEvent::Left(deletion) => {
                 assert!(!self.stands(place), "the key of task {} is not deleted", place.task);
                 let is_just = !place.is_granted || self.was_taken(place) || self.ledger.tally.rewinds > 0;
                 assert!(
@@ -79,7 +79,7 @@ impl World {
                     place.task
                 );
             }
-            News::Forgotten if self.is_audited(s) => {
+            PlaceEvent::Forgotten if self.is_audited(s) => {
                 assert!(etcd::created(&self.etcd, &place.key).is_none(), "task {} leaves its key behind", place.task);
             }
             _ => {}
@@ -128,7 +128,7 @@ impl World {
         let is_just = match end {
             End::Released => self.ledger.released == Some((s, id)),
             End::NotFree => {
-                place.patience != Patience::Wait
+                place.mode != WaitMode::Wait
                     && (was_rewound || (place.asked..=self.etcd.store.revision).rev().any(was_full))
             }
             End::Refused => {
@@ -172,7 +172,7 @@ impl World {
                 let is_neighbour =
                     |other: &Task| other.session == self.tasks[t].session && other.wish.rule.permits == 1;
                 let lacks_weights = self.tasks[t].wish.rule.permits > 1 && self.tasks.iter().any(is_neighbour);
-                let may_wait = || place.patience == Patience::Wait && place.is_behind && (lacks_weights || !has_room());
+                let may_wait = || place.mode == WaitMode::Wait && place.is_behind && (lacks_weights || !has_room());
                 assert!(place.is_granted || may_wait(), "task {t} waits for nothing, or does not know that it waits");
             }
         }
@@ -183,7 +183,7 @@ impl World {
         assert!(self.etcd.store.live.keys().all(|key| key[0] == b'~'), "a key is left");
         for (s, session) in self.sessions.iter().enumerate() {
             let engine = session.engine.as_ref().expect("it has a lease");
-            let is_idle = engine.queues.is_empty() && engine.common.turns == self.plan.limits.turns;
+            let is_idle = engine.queues.is_empty() && engine.context.turns == self.plan.limits.turns;
             let is_empty = session.places.is_empty() && session.stream.watches.is_empty() && session.asked.is_empty();
             assert!(is_idle && is_empty, "something is left in session {s}");
         }

@@ -8,7 +8,7 @@ use super::plan::Fault;
 use super::stream::StreamState;
 use super::world::World;
 use crate::engine::Engine;
-use crate::engine::messages::{Failure, HandOver, Patience};
+use crate::engine::messages::{Failure, HandOver, WaitMode};
 
 /// For so many steps things may go wrong.
 const STORM: usize = 250;
@@ -87,8 +87,8 @@ impl World {
         }
         for t in 0..self.tasks.len() {
             if self.can_acquire(t) {
-                let once = if rng.bool() { Patience::Try } else { Patience::TryAfterList };
-                events.push(Event::Acquire(t, if rng.u8(..4) < self.plan.tries { once } else { Patience::Wait }));
+                let once = if rng.bool() { WaitMode::Try } else { WaitMode::TryAfterList };
+                events.push(Event::Acquire(t, if rng.u8(..4) < self.plan.tries { once } else { WaitMode::Wait }));
             } else if self.place_of(t).is_some_and(|(.., place)| place.is_granted) {
                 events
                     .push(Event::Release(t, if rng.u8(..4) == 0 { HandOver::AfterDeletion } else { HandOver::AtOnce }));

@@ -10,10 +10,10 @@ use super::promises::Ledger;
 use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
-use crate::engine::messages::{End, News, Op, Output, Patience, PlaceId, Reply, Request, Terms, Wish};
-use crate::engine::value::{Seal, Value};
+use crate::engine::messages::{End, EngineConfig, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish};
+use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
-use crate::name::{Key, Name, Numbers, Revision, fence_key};
+use crate::name::{Key, KeyNumbers, Name, Revision, fence_key};
 use crate::session::watch::Scope;
 use crate::testing::fake::model::Model;
 
@@ -37,7 +37,7 @@ pub(in crate::engine) struct World {
     /// Keys that somebody has put once, and deletes later.
     pub(super) odd: Vec<String>,
     /// The seals whose secrets were told, each for the key with this create revision.
-    pub(super) receipts: Vec<(Seal, Revision)>,
+    pub(super) receipts: Vec<(DirectSeal, Revision)>,
     pub(super) last_id: i64,
     pub(super) ledger: Ledger,
     /// What happened, if somebody wants to read it.
@@ -48,10 +48,10 @@ pub(in crate::engine) struct World {
 pub(super) struct SimSession {
     pub(super) engine: Option<Engine>,
     pub(super) lease: i64,
-    pub(super) numbers: Arc<Numbers>,
+    pub(super) numbers: Arc<KeyNumbers>,
     pub(super) history: History,
     pub(super) places: BTreeMap<PlaceId, Heard>,
-    pub(super) asked: Vec<(Key, Revision, Arc<Seal>)>,
+    pub(super) asked: Vec<(Key, Revision, Arc<DirectSeal>)>,
     pub(super) stream: SimStream,
     /// How often it had found the history rewound when its last stream ended.
     pub(super) watched_history: u64,
@@ -74,8 +74,8 @@ pub(in crate::engine) struct Task {
 pub(super) struct Heard {
     pub(super) task: usize,
     pub(super) key: Key,
-    pub(super) seal: Seal,
-    pub(super) patience: Patience,
+    pub(super) seal: DirectSeal,
+    pub(super) mode: WaitMode,
     /// The revision at which it was taken.
     pub(super) asked: Revision,
     pub(super) created: Option<Revision>,
@@ -99,7 +99,7 @@ impl World {
         let tasks = plan.tasks.iter().enumerate().map(|(t, &rule)| {
             let name = names[usize::from(t + plan.nested >= plan.tasks.len())].clone();
             let value = if rule.hands_over() { Value::new("", rule).to_bytes().into() } else { (*b"here").into() };
-            let wish = Wish { name, rule, patience: Patience::Wait, value };
+            let wish = Wish { name, rule, mode: WaitMode::Wait, value };
             Task { session: t % plan.sessions, wish, rounds: plan.rounds, place: None }
         });
         let mut world = Self {
@@ -139,10 +139,10 @@ impl World {
         etcd::grant(&mut self.etcd, lease);
         etcd::put(&mut self.etcd, std::slice::from_ref(&fence_key), lease);
         let Plan { is_direct, limits, .. } = self.plan;
-        let terms = Terms { lease, fence_key, fence_value: "".into(), is_direct, limits };
+        let config = EngineConfig { lease, fence_key, fence_value: "".into(), is_direct, limits };
         let session = &mut self.sessions[s];
         session.lease = lease;
-        session.engine.insert(Engine::new(terms, session.numbers.clone())).fence(self.etcd.store.revision);
+        session.engine.insert(Engine::new(config, session.numbers.clone())).fence(self.etcd.store.revision);
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
     }
 
@@ -166,12 +166,12 @@ impl World {
         self.sessions[s].stream.state = StreamState::Dead;
     }
 
-    pub(super) fn acquire(&mut self, t: usize, patience: Patience) {
+    pub(super) fn acquire(&mut self, t: usize, mode: WaitMode) {
         self.last_id += 1;
-        let mut seal = Seal { address: ([127, 0, 0, 1], 1).into(), hash: [0; 32] };
+        let mut seal = DirectSeal { address: ([127, 0, 0, 1], 1).into(), hash: [0; 32] };
         seal.hash[..8].copy_from_slice(&self.last_id.to_le_bytes());
         let task = &mut self.tasks[t];
-        (task.wish.patience, task.rounds) = (patience, task.rounds - 1);
+        (task.wish.mode, task.rounds) = (mode, task.rounds - 1);
         let value = if self.plan.is_direct && task.wish.rule.gives_receipts() {
             Value::new("", task.wish.rule).with_seal(&seal).to_bytes().into()
         } else {
@@ -182,10 +182,9 @@ impl World {
         let (id, key) = engine.acquire(&task.wish, |_| (value, session.history.revision()));
         let (asked, (created, is_behind, is_granted, is_doubted, ended)) =
             (self.etcd.store.revision, Default::default());
-        session.places.insert(
-            id,
-            Heard { task: t, key, seal, patience, asked, created, is_behind, is_granted, is_doubted, ended },
-        );
+        session
+            .places
+            .insert(id, Heard { task: t, key, seal, mode, asked, created, is_behind, is_granted, is_doubted, ended });
         task.place = Some(id);
         self.report(s, |_| ());
     }
@@ -252,23 +251,23 @@ impl World {
         }
     }
 
-    fn told(&mut self, s: usize, id: PlaceId, news: &News) {
+    fn told(&mut self, s: usize, id: PlaceId, news: &PlaceEvent) {
         self.check_news(s, id, news);
         let place = self.sessions[s].places.get_mut(&id).expect("it is not forgotten");
         match *news {
-            News::Entered { created, .. } => place.created = Some(created),
-            News::Behind => place.is_behind = true,
-            News::Granted(_) => (place.is_granted, place.is_doubted) = (true, false),
-            News::Doubted => place.is_doubted = true,
-            News::Gave => self.receipts.extend(place.created.map(|created| (place.seal, created))),
-            News::Ended(end) => {
+            PlaceEvent::Entered { created, .. } => place.created = Some(created),
+            PlaceEvent::Behind => place.is_behind = true,
+            PlaceEvent::Granted(_) => (place.is_granted, place.is_doubted) = (true, false),
+            PlaceEvent::Doubted => place.is_doubted = true,
+            PlaceEvent::HandedOver => self.receipts.extend(place.created.map(|created| (place.seal, created))),
+            PlaceEvent::Ended(end) => {
                 let task = &mut self.tasks[place.task];
                 (place.ended, task.place) = (Some(end), None);
                 // A caller who waits takes another place.
                 task.rounds += u8::from(!place.is_granted && matches!(end, End::KeyGone | End::LeaseLost));
             }
-            News::Forgotten => drop(self.sessions[s].places.remove(&id)),
-            News::Queued | News::Stray(..) | News::Error(_) | News::Left(_) => {}
+            PlaceEvent::Forgotten => drop(self.sessions[s].places.remove(&id)),
+            PlaceEvent::Queued | PlaceEvent::Stray(..) | PlaceEvent::Error(_) | PlaceEvent::Left(_) => {}
         }
     }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::datagram::{Datagram, KeyHash, Secret, Use};
 use crate::engine::messages::Notice;
-use crate::engine::value::Seal;
+use crate::engine::value::DirectSeal;
 use crate::name::{Key, Revision};
 use crate::telemetry;
 
@@ -62,7 +62,7 @@ struct Released {
 
 struct Awaited {
     key: Key,
-    seal: Seal,
+    seal: DirectSeal,
     asked: Instant,
 }
 
@@ -98,7 +98,7 @@ impl DirectHandover {
     }
 
     /// Asks the owner of a key for its receipt.
-    pub(crate) fn ask(self: &Arc<Self>, cluster: u64, key: &Key, created: Revision, seal: Seal) -> Question {
+    pub(crate) fn ask(self: &Arc<Self>, cluster: u64, key: &Key, created: Revision, seal: DirectSeal) -> Question {
         let of = Use { key: KeyHash::new(cluster, key), created };
         self.lock().awaited.insert(of, Awaited { key: key.clone(), seal, asked: Instant::now() });
         self.send(&Datagram::Question(of), seal.address);

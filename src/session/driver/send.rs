@@ -63,7 +63,7 @@ impl Core {
             engine.pass_turn(request);
             views.get(&request.place).cloned()
         });
-        if let Some(place) = place.flatten().filter(|place| place.lease.id == request.terms.lease) {
+        if let Some(place) = place.flatten().filter(|place| place.lease.id == request.config.lease) {
             let mut status = place.status();
             if status.ended.is_none() {
                 status.error = Some(Box::new(error.with_size(place.wish.value.len())));

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::clock::{Moment, nap};
-use crate::engine::messages::{Cause, Deletion, End, News, PlaceId, Wish};
+use crate::engine::messages::{Cause, Deletion, End, PlaceEvent, PlaceId, Wish};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 use crate::session::direct::handover::{OVERDUE, SealedKey};
@@ -40,7 +40,7 @@ pub(crate) enum Progress {
     Granted,
 }
 
-/// The sum of all [`News`] about a place.
+/// The sum of all [`PlaceEvent`] about a place.
 #[derive(Default)]
 pub(crate) struct Status {
     pub(crate) progress: Progress,
@@ -73,33 +73,35 @@ pub(crate) enum Resignation {
 }
 
 impl Status {
-    pub(crate) fn hear(&mut self, news: News) {
+    pub(crate) fn hear(&mut self, news: PlaceEvent) {
         match news {
-            News::Entered { created, ahead } => {
+            PlaceEvent::Entered { created, ahead } => {
                 (self.created, self.error) = (Some(created), None);
                 self.ahead = ahead.and_then(|ahead| ahead.try_into().ok());
             }
-            News::Queued => self.progress = self.progress.max(Progress::Queued),
-            News::Behind => self.progress = self.progress.max(Progress::Behind),
-            News::Stray(key, created) => self.stray = Some(Box::new((key, created))),
-            News::Granted(cause) => (self.progress, self.cause) = (Progress::Granted, self.cause.or(cause)),
+            PlaceEvent::Queued => self.progress = self.progress.max(Progress::Queued),
+            PlaceEvent::Behind => self.progress = self.progress.max(Progress::Behind),
+            PlaceEvent::Stray(key, created) => self.stray = Some(Box::new((key, created))),
+            PlaceEvent::Granted(cause) => (self.progress, self.cause) = (Progress::Granted, self.cause.or(cause)),
             // A guard that exists goes on. A new one has to wait.
-            News::Doubted => self.progress = Progress::Queued,
-            News::Error(error) => self.error = Some(Box::new(error)),
-            News::Gave => {
+            PlaceEvent::Doubted => self.progress = Progress::Queued,
+            PlaceEvent::Error(error) => self.error = Some(Box::new(error)),
+            PlaceEvent::HandedOver => {
                 if let Some((sealed, created)) = self.sealed.take().zip(self.created) {
                     // Nobody may find the guard valid once the receipt is on its way.
                     (self.ended, self.gave) = (Some((End::Released, Moment::now())), true);
                     sealed.release(created);
                 }
             }
-            News::Ended(end) => (self.ended, self.sealed) = (self.ended.or(Some((end, Moment::now()))), None),
+            PlaceEvent::Ended(end) => (self.ended, self.sealed) = (self.ended.or(Some((end, Moment::now()))), None),
             // By then, whoever got the receipt may have deleted the key.
-            News::Left(_) if self.gave && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= OVERDUE) => {
+            PlaceEvent::Left(_)
+                if self.gave && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= OVERDUE) =>
+            {
                 self.deletion = Some(Deletion::Confirmed);
             }
-            News::Left(deletion) => (self.deletion, self.refused) = (self.deletion.or(Some(deletion)), None),
-            News::Forgotten => self.is_forgotten = true,
+            PlaceEvent::Left(deletion) => (self.deletion, self.refused) = (self.deletion.or(Some(deletion)), None),
+            PlaceEvent::Forgotten => self.is_forgotten = true,
         }
     }
 

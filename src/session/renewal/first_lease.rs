@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::Keeper;
+use super::Renewer;
 use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::reach::warnings::Opening;
@@ -18,7 +18,7 @@ use crate::session::lease::Lease;
 const OPENING: usize = 32;
 static TURNS: Semaphore = Semaphore::const_new(OPENING);
 
-impl Keeper {
+impl Renewer {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
     pub(crate) async fn first_grant(&self, patience: Option<Duration>) -> Result<Arc<Lease>> {
         let (asked, opening) = (Instant::now(), Opening::begin(&self.requests.endpoints, patience));

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use super::Keeper;
+use super::Renewer;
 use crate::client::connect::{Target, log_in};
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
@@ -57,16 +57,16 @@ impl Isolation {
             Ok(runtime) => runtime,
             Err(error) => return drop(opened.send(Err(unusable(error)))),
         };
-        let keeper = runtime.block_on(async {
+        let renewer = runtime.block_on(async {
             match self.open(core.clone(), patience).await {
-                Ok((keeper, lease)) => {
+                Ok((renewer, lease)) => {
                     core.begin(&lease);
                     if opened.send(Ok(())).is_err() {
                         // The caller has dropped the future that opens the session.
                         core.closing.cancel();
                     }
-                    super::run(&keeper, lease).await;
-                    Some(keeper)
+                    super::run(&renewer, lease).await;
+                    Some(renewer)
                 }
                 Err(error) => {
                     let _ = opened.send(Err(error));
@@ -77,10 +77,10 @@ impl Isolation {
         // When the caller learns that the session is closed, the connection is already gone. This does not wait for a
         // name look-up that hangs.
         runtime.shutdown_background();
-        drop(keeper);
+        drop(renewer);
     }
 
-    async fn open(self, core: Arc<Core>, patience: Option<Duration>) -> Result<(Keeper, Arc<Lease>)> {
+    async fn open(self, core: Arc<Core>, patience: Option<Duration>) -> Result<(Renewer, Arc<Lease>)> {
         // A renewal has little time for each attempt. The keeper logs in by itself, and lets a slow login go on.
         let change = |options: ConnectOptions| options.with_auto_token_refresh(false);
         let connected = match (self, &core.requests.reach) {
@@ -94,9 +94,9 @@ impl Isolation {
             }
         };
         let requests = Requests::new(connected, core.call_limit);
-        let keeper = Keeper { core, requests };
-        let lease = keeper.first_grant(patience).await?;
-        Ok((keeper, lease))
+        let renewer = Renewer { core, requests };
+        let lease = renewer.first_grant(patience).await?;
+        Ok((renewer, lease))
     }
 }
 

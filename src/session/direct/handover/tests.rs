@@ -20,7 +20,7 @@ fn key() -> Key {
 
 /// A place that waits for the key with create revision 5.
 fn ask(exchange: &Arc<DirectHandover>, holder: &DirectHandover, hash: [u8; 32]) -> Question {
-    exchange.ask(7, &key(), 5, Seal { address: holder.address(), hash })
+    exchange.ask(7, &key(), 5, DirectSeal { address: holder.address(), hash })
 }
 
 fn is_receipt(notice: Option<Notice>) -> bool {
