@@ -128,6 +128,7 @@ mod registration;
 mod retry;
 mod revocation;
 mod session;
+mod sync;
 mod telemetry;
 mod token;
 mod viewer;

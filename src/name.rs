@@ -9,10 +9,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::error::{Error, Result};
 use crate::owner::number_of;
+use crate::sync::lock;
 
 /// A key of etcd. Other clients' keys need not be UTF-8.
 pub(crate) type Key = Arc<[u8]>;
@@ -139,7 +140,7 @@ impl KeyNumbers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

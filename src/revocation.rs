@@ -7,7 +7,7 @@
 
 mod requested;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +24,7 @@ use crate::queue::waiter::{Waiter, holding};
 use crate::session::lease::Lease;
 use crate::session::own_key::OwnKey;
 use crate::session::watch::list::wait_deleted;
+use crate::sync::lock;
 use crate::token::FencingToken;
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
 
@@ -222,7 +223,7 @@ impl QueueHandle {
         note.write_soon(request).await?;
 
         let (replaced, view) = (CancellationToken::new(), self.view().clone());
-        let mut last = view.request.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&view.request);
         // Otherwise it could replace a newer request, which was made under the next lease.
         if let Some(loss) = lease.loss() {
             return Err(loss.into());

@@ -1,7 +1,7 @@
 //! Spans and metrics.
 #![cfg_attr(not(feature = "metrics"), allow(unused_variables, dead_code, reason = "what is measured goes nowhere"))]
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,6 +10,7 @@ use tracing::field::Empty;
 
 use crate::error::Loss;
 use crate::kind::Kind;
+use crate::sync::lock;
 use crate::token::FencingToken;
 
 /// The span and the start of a wait, from the request to the grant.
@@ -85,7 +86,7 @@ impl Waiting {
 impl Holding {
     /// Ends the span of the hold. `loss` is `None` for a release.
     pub(crate) fn ended(&self, loss: Option<Loss>) {
-        drop(self.span.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(lock(&self.span).take());
         #[cfg(feature = "metrics")]
         {
             metrics::histogram!("tenure_hold_seconds", "kind" => self.kind.label()).record(self.since.elapsed());

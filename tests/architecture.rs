@@ -9,7 +9,7 @@ use std::path::Path;
 
 /// From the lowest layer to the highest. A folder stands for its files.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("plain data", &["clock", "error", "kind", "name", "owner", "printable", "retry", "token"]),
+    ("plain data", &["clock", "error", "kind", "name", "owner", "printable", "retry", "sync", "token"]),
     ("engine", &["engine"]),
     ("telemetry", &["telemetry"]),
     ("connection", &["reach"]),

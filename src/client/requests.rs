@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{Shared, WeakShared};
@@ -14,6 +14,7 @@ use super::kv::Kv;
 use crate::error::{Error, Result, Verdict, is_compacted, verdict};
 use crate::reach::Reach;
 use crate::retry;
+use crate::sync::lock;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 
 /// The largest reply that is accepted: as large as etcd sends any. etcd-client's own limit of 4 MiB refuses three
@@ -106,7 +107,7 @@ impl Requests {
 
     /// Returns the request that is under way, or makes one.
     fn login(&self) -> Shared<NewToken> {
-        let mut last = self.last_login.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_login);
         let under_way = last.as_ref().filter(|login| login.begun.elapsed() < SLOW_LOGIN);
         let under_way = under_way.and_then(|login| login.answer.upgrade()).filter(|answer| answer.peek().is_none());
         under_way.unwrap_or_else(|| {

@@ -2,7 +2,7 @@
 
 use std::future::pending;
 use std::pin::pin;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ use super::{Election, Leader, Observation, Observations};
 use crate::error::Error;
 use crate::retry;
 use crate::session::Health;
+use crate::sync::lock;
 
 impl Election {
     /// Returns a channel with the present role of this replica. Use it for readiness probes, and to forward requests to
@@ -49,7 +50,7 @@ impl Election {
     /// ```
     #[must_use]
     pub fn role(&self) -> watch::Receiver<Role> {
-        let mut current = self.shared.role.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.shared.role);
         if let Some(role) = current.upgrade() {
             return role.subscribe();
         }
@@ -139,7 +140,7 @@ impl Follower {
 
     /// Whether nobody listens any more. From then on the next one who asks starts another task.
     fn is_unheard(&self) -> bool {
-        let mut current = self.shared.role.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.shared.role);
         let unheard = self.role.receiver_count() == 0;
         if unheard {
             *current = Weak::new();

@@ -1,12 +1,13 @@
 //! Several guards of one hold, and the release by the last of them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use super::{Guard, Hold};
 use crate::engine::messages::HandOver;
 use crate::error::Loss;
 use crate::session::Session;
+use crate::sync::lock;
 
 impl Hold {
     /// Counts one guard less. Returns whether it was the last.
@@ -19,21 +20,21 @@ impl Hold {
     /// Counts one write more that may arrive at etcd. Returns false if the hold was released: the write must not begin,
     /// because the next holder may not have waited for the deletion of the key.
     pub(super) fn begin_write(&self) -> bool {
-        let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writes = lock(&self.writes);
         *writes = writes.map(|writes| writes + 1);
         writes.is_some()
     }
 
     /// Counts one write less: its outcome is known.
     pub(super) fn end_write(&self) {
-        let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writes = lock(&self.writes);
         *writes = writes.map(|writes| writes - 1);
     }
 
     /// Ends the hold, and has its key deleted.
     pub(super) fn leave(&self, session: &Session) {
         let Self { place, holding, writes, .. } = self;
-        let writes = writes.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writes = lock(writes).take();
         let hand_over = if writes == Some(0) { HandOver::AtOnce } else { HandOver::AfterDeletion };
         session.core().release(place, hand_over);
         let loss = place.loss().unwrap_or(Loss::Deleted);

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
@@ -22,6 +22,7 @@ use crate::queue::waiter::Waiter;
 use crate::session::Session;
 use crate::session::driver::claim::Claim;
 use crate::session::driver::view::Progress;
+use crate::sync::lock;
 
 /// A way to wait for a hold that does more than to wait: `None` for plain waiting.
 pub(crate) type Waiting = Option<Box<dyn Wait>>;
@@ -146,7 +147,7 @@ impl QueueHandle {
     }
 
     pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Box<Claim>> {
-        let mut last = self.view.wish.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.view.wish);
         let wish = match last.upgrade() {
             Some(last) if (last.rule, last.mode, &*last.value) == (rule, mode, &value) => last,
             _ => Arc::new(Wish { name: self.name()?, rule, mode, value: value.into() }),

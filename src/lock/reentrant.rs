@@ -7,7 +7,7 @@
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::sync::{self, Arc, MutexGuard, PoisonError};
+use std::sync::{self, Arc};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use crate::guard::{Guard, LastHold};
 use crate::lock::mutex::Mutex;
 use crate::lock::queue_handle::ANSWER;
 use crate::queue::waiter::Waiter;
+use crate::sync::lock;
 
 /// A [`Mutex`] that you can lock again while you hold it. [`Mutex::reentrant`] creates it.
 ///
@@ -268,10 +269,6 @@ impl ReentrantMutex {
         lock(&self.owner.state).hold = LastHold::of(guard);
         self.owner.got.notify_waiters();
     }
-}
-
-fn lock<T>(mutex: &sync::Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl fmt::Debug for ReentrantMutex {

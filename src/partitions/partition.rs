@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -19,6 +19,7 @@ use crate::error::Result;
 use crate::guard::Guard;
 use crate::lock::queue_handle::QueueHandle;
 use crate::session::{Health, Session};
+use crate::sync::lock;
 
 /// One partition, while this replica holds it.
 ///
@@ -157,7 +158,7 @@ impl Replica {
             sleep(self.grace).await;
         };
         let work = async {
-            let work = (work.lock().unwrap_or_else(PoisonError::into_inner))(partition.clone());
+            let work = lock(work)(partition.clone());
             work.await;
         };
         let work = pin!(AssertUnwindSafe(work).catch_unwind());

@@ -5,7 +5,7 @@ pub(super) mod times;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -16,6 +16,7 @@ use crate::clock::{Deadline, Moment};
 use crate::error::{Loss, Verdict, verdict};
 use crate::name::{Key, Revision};
 use crate::retry;
+use crate::sync::lock;
 use etcd_client::LeaseClient;
 
 /// If no other reason for a missing key is found within this time, the key counts as deleted.
@@ -158,7 +159,7 @@ impl Lease {
     /// For each key that was updated, withdrawn or found taken: a revision that it has reached.
     /// An older state of such a key proves a rewind.
     pub(super) fn changes(&self) -> MutexGuard<'_, HashMap<Key, Revision>> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.changes)
     }
 
     pub(crate) fn fence(&self) -> i64 {

@@ -2,7 +2,9 @@
 
 use std::any::Any;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
+
+use crate::sync::lock;
 
 /// Shared values by their names. All values have the same type.
 #[derive(Debug, Default)]
@@ -11,7 +13,7 @@ pub(crate) struct PerName(Mutex<HashMap<Box<str>, Weak<dyn Any + Send + Sync>>>)
 impl PerName {
     /// Returns the value of this name, or a new one if nobody has it.
     pub(crate) fn get<T: Any + Send + Sync>(&self, name: &str, new: impl FnOnce() -> T) -> Arc<T> {
-        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = lock(&self.0);
         if let Some(value) = values.get(name).and_then(Weak::upgrade) {
             return value.downcast().expect("all values have one type");
         }

@@ -13,7 +13,7 @@ pub(super) mod stream;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::engine::messages::Notice;
 use crate::name::{Key, Revision};
+use crate::sync::lock;
 
 /// How long a watch stays open when nobody needs it, and how many such watches there may be.
 const LINGER: Duration = Duration::from_secs(1);
@@ -175,7 +176,7 @@ impl Watches {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.

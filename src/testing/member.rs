@@ -22,6 +22,7 @@ use super::child;
 use super::error::{Error, Result, io_error};
 use super::metrics;
 use super::plan::Plan;
+use crate::sync::lock;
 
 /// How long one question to a member may take before it is asked again.
 const ASK: Duration = Duration::from_secs(2);
@@ -190,7 +191,7 @@ impl Member {
     }
 
     fn process(&self) -> MutexGuard<'_, Process> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.process)
     }
 }
 

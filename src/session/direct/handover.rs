@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,6 +15,7 @@ use super::datagram::{Datagram, KeyHash, Secret, Use};
 use crate::engine::messages::Notice;
 use crate::engine::value::DirectSeal;
 use crate::name::{Key, Revision};
+use crate::sync::lock;
 use crate::telemetry;
 
 /// How many questions are kept for one key. Usually there is one, but many readers can wait for the same writer.
@@ -195,7 +196,7 @@ impl DirectHandover {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.tables)
     }
 }
 

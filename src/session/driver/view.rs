@@ -2,7 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 use crate::session::direct::handover::{OVERDUE, SealedKey};
 use crate::session::lease::Lease;
+use crate::sync::lock;
 
 /// How often a guard asks why its key is gone. The reason is known after the next renewal, or after half a second.
 const REASON_TICK: Duration = Duration::from_millis(20);
@@ -113,7 +114,7 @@ impl Status {
 
 impl PlaceView {
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.status)
     }
 
     /// Waits until the status is as wanted. Cancel safe.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::future::pending;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -13,6 +13,7 @@ use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
 use crate::retry::{self, Delays};
 use crate::session::Core;
+use crate::sync::lock;
 use etcd_client::{GetOptions, KeyValue};
 
 /// Watches one key or a prefix, and lists it after each change. Dropping it ends the watch.
@@ -117,14 +118,14 @@ struct Signal {
 
 impl Signal {
     fn denied(&self) -> Option<Arc<str>> {
-        self.denied.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.denied).clone()
     }
 }
 
 impl Watcher for Signal {
     fn tell(self: Arc<Self>, notice: &Notice) {
         if let Notice::Denied { reason, .. } = notice {
-            *self.denied.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason.clone());
+            *lock(&self.denied) = Some(reason.clone());
         }
         self.changed.notify_one();
     }

@@ -1,7 +1,7 @@
 //! The model behind a lock, and the task that lets time pass for it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use etcd_client::proto::PbWatchResponse;
@@ -14,6 +14,7 @@ use super::faults::{Fault, LineId, Network};
 use super::lease::Time;
 use super::model::Model;
 use super::watch::StreamId;
+use crate::sync::lock;
 
 /// A watch response, and when it arrives.
 type Arrival = (Instant, PbWatchResponse);
@@ -144,7 +145,7 @@ impl Server {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 
