@@ -1,10 +1,12 @@
 //! The errors of the crate, and the reasons why a hold ends.
 
+mod call;
 mod status;
 mod text;
 
 use std::fmt;
 
+pub(crate) use self::call::CallError;
 pub(crate) use self::status::{Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, verdict};
 pub(crate) use self::text::{NO_PORT, explain, has_hint};
 use crate::printable::printable;
@@ -201,10 +203,10 @@ const SOMEWHERE: &str = "etcd: ";
 const MAX_REQUEST: usize = 1_572_864;
 
 impl Error {
-    /// A call that failed; `None` if its time limit passed.
-    pub(crate) fn failed(error: Option<etcd_client::Error>) -> Self {
+    /// Returns the error that the user sees for a call that failed.
+    pub(crate) fn failed(error: CallError) -> Self {
         match error {
-            Some(error) if verdict(&error) != Verdict::Unknown => error.into(),
+            CallError::Etcd(error) if verdict(&error) != Verdict::Unknown => error.into(),
             _ => Self::Unknown,
         }
     }

@@ -11,7 +11,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::kv::Kv;
-use crate::error::{Error, Result, Verdict, is_compacted, verdict};
+use crate::error::{CallError, Error, Result, Verdict, is_compacted, verdict};
 use crate::reach::Reach;
 use crate::retry;
 use crate::sync::lock;
@@ -73,18 +73,23 @@ impl Requests {
         self.client.watch_client().max_decoding_message_size(MAX_REPLY)
     }
 
-    /// A call under a time limit of ours, since the client may have none: `None` if it passed. Boxed, since a future
-    /// of the client takes some kilobytes, which every future around it would carry.
+    /// Makes a call under a time limit of ours, since the client may have none. The call is boxed, since a future of the
+    /// client takes some kilobytes, which every future around it would carry.
     pub(crate) fn call<T>(
         &self,
         call: impl Future<Output = Result<T, etcd_client::Error>> + Send,
-    ) -> impl Future<Output = Result<T, Option<etcd_client::Error>>> + Send {
+    ) -> impl Future<Output = Result<T, CallError>> + Send {
         let call = timeout(self.call_limit, Box::pin(call));
-        async move { call.await.map_or(Err(None), |reply| reply.map_err(Some)) }
+        async move {
+            match call.await {
+                Ok(reply) => reply.map_err(CallError::Etcd),
+                Err(_) => Err(CallError::TimedOut),
+            }
+        }
     }
 
-    /// A call that failed; `None` if its time limit passed.
-    pub(crate) fn failed(&self, error: Option<etcd_client::Error>) -> Error {
+    /// Returns the error that the user sees for a call that failed. It names the endpoints.
+    pub(crate) fn failed(&self, error: CallError) -> Error {
         Error::failed(error).at(&self.endpoints)
     }
 
@@ -116,7 +121,7 @@ impl Requests {
                 let Err(error) = requests.client.refresh_token().await else { return Ok(true) };
                 tracing::warn!(?error, "could not refresh the authentication token");
                 let is_final = verdict(&error) == Verdict::Never;
-                if is_final { Err(Arc::new(requests.failed(Some(error)))) } else { Ok(false) }
+                if is_final { Err(Arc::new(requests.failed(error.into()))) } else { Ok(false) }
             };
             let asked = (Box::pin(asked) as NewToken).shared();
             *last = asked.downgrade().map(|answer| Login { begun: Instant::now(), answer });
@@ -133,11 +138,13 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            match error.as_ref().map(verdict) {
+            match error.verdict() {
                 // The user's transaction reads at a revision that is gone for good.
-                Some(Verdict::Again) if error.as_ref().is_some_and(is_compacted) => return Err(self.failed(error)),
-                Some(Verdict::Again) if begun.elapsed() < self.call_limit => sleep(delays.next()).await,
-                Some(Verdict::Reauthenticate) if begun.elapsed() < self.call_limit => self.reauthenticate().await?,
+                Verdict::Again if matches!(&error, CallError::Etcd(error) if is_compacted(error)) => {
+                    return Err(self.failed(error));
+                }
+                Verdict::Again if begun.elapsed() < self.call_limit => sleep(delays.next()).await,
+                Verdict::Reauthenticate if begun.elapsed() < self.call_limit => self.reauthenticate().await?,
                 _ => return Err(self.failed(error)),
             }
         }
@@ -159,7 +166,7 @@ impl Requests {
                 Ok(Some(Err(error))) => error,
                 Ok(None) | Err(_) => continue,
             };
-            match error.as_ref().map_or(Verdict::Unknown, verdict) {
+            match error.verdict() {
                 Verdict::Never => return Err(self.failed(error)),
                 Verdict::Reauthenticate => self.reauthenticate().await?,
                 _ => {}

@@ -25,7 +25,7 @@ use self::step::{Event, State, What, step};
 use super::Leader;
 use crate::client::kv::Epoch;
 use crate::client::requests::{FRESH, Requests};
-use crate::error::{Error, Result, Verdict, code, is_denial, is_stale_token, verdict};
+use crate::error::{CallError, Error, Result, Verdict, code, is_denial, is_stale_token, verdict};
 use crate::name::{Key, Name};
 use crate::printable::printable;
 use crate::retry;
@@ -119,12 +119,11 @@ impl Break {
     }
 }
 
-impl From<Option<etcd_client::Error>> for Break {
-    fn from(error: Option<etcd_client::Error>) -> Self {
+impl From<CallError> for Break {
+    fn from(error: CallError) -> Self {
         match error {
-            Some(error) if verdict(&error) == Verdict::Never => Self::Failed(error.into()),
-            Some(error) => Self::Broken(error.to_string()),
-            None => Self::Broken("no answer in time".to_owned()),
+            CallError::Etcd(error) if verdict(&error) == Verdict::Never => Self::Failed(error.into()),
+            error => Self::Broken(error.to_string()),
         }
     }
 }
@@ -209,7 +208,7 @@ impl Observer {
                         }
                     }
                     Ok(None) => return Break::Broken("the stream ended".to_owned()),
-                    Err(error) => return Break::from(Some(error)),
+                    Err(error) => return Break::from(CallError::Etcd(error)),
                 },
                 permit = consumer.reserve(), if self.behind => {
                     if let (Ok(permit), Some(present)) = (permit, self.state.told.clone()) {

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::leadership::Leadership;
 use crate::election::give_way::{ANSWERS, Answer, REQUESTS, Request, Stage, messages, to_bytes};
-use crate::error::{Error, Result, Verdict, verdict};
+use crate::error::{Error, Result, Verdict};
 use crate::guard::Ending;
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::{Key, Revision};
@@ -294,7 +294,7 @@ impl Leave {
                         false => Gone::Before,
                     };
                 }
-                Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {
+                Err(error) => match error.verdict() {
                     Verdict::Never | Verdict::Exhausted if !unsure => return Gone::Unheard(self.core.failed(error)),
                     Verdict::Unknown => unsure = true,
                     Verdict::Reauthenticate => drop(self.core.reauthenticate().await),

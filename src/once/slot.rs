@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{sleep, timeout};
 
-use crate::error::{Error, Result, Verdict, code, is_granted_before, is_stale_token, verdict};
+use crate::error::{CallError, Error, Result, Verdict, code, is_granted_before, is_stale_token};
 use crate::guard::Guard;
 use crate::name::Key;
 use crate::owner::lease_of;
@@ -100,10 +100,10 @@ impl Slot {
             let options = LeaseGrantOptions::new().with_id(lease);
             let error = match core.call(client.grant(ttl, Some(options))).await {
                 Ok(_) => return Ok(()),
-                Err(Some(error)) if is_granted_before(&error) => return Ok(()),
+                Err(CallError::Etcd(error)) if is_granted_before(&error) => return Ok(()),
                 Err(error) => error,
             };
-            match error.as_ref().map_or(Verdict::Unknown, verdict) {
+            match error.verdict() {
                 Verdict::Never => return Err(core.failed(error)),
                 Verdict::Reauthenticate => core.reauthenticate().await?,
                 _ => {}

@@ -20,7 +20,7 @@ use super::watch::{Watcher, Watches};
 use crate::client::kv::Kv;
 use crate::client::requests::Requests;
 use crate::engine::messages::Notice;
-use crate::error::{Error, Loss, Result};
+use crate::error::{CallError, Error, Loss, Result};
 use crate::name::{self, Key, KeyNumbers, Revision};
 use crate::telemetry;
 use etcd_client::{self, PutOptions};
@@ -207,7 +207,7 @@ impl Core {
     }
 
     /// Rewrites the fence key: every put that was made before is void from then on.
-    pub(crate) async fn rewrite_fence(&self, lease: &Lease) -> Result<Revision, Option<etcd_client::Error>> {
+    pub(crate) async fn rewrite_fence(&self, lease: &Lease) -> Result<Revision, CallError> {
         self.call(self.put_fence_key(self.kv.clone(), lease.id)).await
     }
 

@@ -164,10 +164,8 @@ async fn revoke(renewer: &Renewer, lease: &Lease) {
         let mut client = renewer.requests.client.lease_client();
         match renewer.requests.call(client.revoke(lease.id)).await {
             Ok(_) => return,
-            Err(Some(error)) if verdict(&error) == Verdict::NoLease => return,
-            Err(Some(error)) if verdict(&error) == Verdict::Reauthenticate => {
-                drop(renewer.requests.reauthenticate().await)
-            }
+            Err(error) if error.verdict() == Verdict::NoLease => return,
+            Err(error) if error.verdict() == Verdict::Reauthenticate => drop(renewer.requests.reauthenticate().await),
             Err(_) => {}
         }
         sleep(delays.next()).await;

@@ -6,10 +6,10 @@ use tokio::time::sleep;
 
 use super::core::{Core, Phase};
 use super::lease::Lease;
-use crate::error::{Verdict, verdict};
+use crate::error::{CallError, Verdict};
 use crate::name::Revision;
 use crate::retry;
-use etcd_client::{Error, LeaseTimeToLiveOptions};
+use etcd_client::LeaseTimeToLiveOptions;
 
 /// Limits the memory of a session that registers ever new keys.
 const CHANGES: usize = 256;
@@ -55,10 +55,10 @@ impl Core {
                 Ok(false) if lease.loss().is_some() => return,
                 Ok(false) => return lease.disown(),
                 // The user may not read these keys.
-                Err(Some(error)) if verdict(&error) == Verdict::Never => return,
+                Err(error) if error.verdict() == Verdict::Never => return,
                 Err(error) => {
                     drop(lease);
-                    if error.is_some_and(|error| verdict(&error) == Verdict::Reauthenticate) {
+                    if error.verdict() == Verdict::Reauthenticate {
                         let _ = self.reauthenticate().await;
                     }
                     sleep(delays.next()).await;
@@ -69,7 +69,7 @@ impl Core {
 
     /// Returns whether the session's own keys are as it left them: none is older than its last change, and the lease has
     /// no key that the session has deleted.
-    async fn is_as_it_was(self: &Arc<Self>, lease: &Arc<Lease>) -> Result<bool, Option<Error>> {
+    async fn is_as_it_was(self: &Arc<Self>, lease: &Arc<Lease>) -> Result<bool, CallError> {
         let changes = lease.changes().clone();
         if self.is_older(self.fence_key(lease.id).as_bytes(), lease.fence()).await? {
             return Ok(false);
@@ -92,13 +92,13 @@ impl Core {
         Ok(true)
     }
 
-    async fn is_older(&self, key: &[u8], known: Revision) -> Result<bool, Option<Error>> {
+    async fn is_older(&self, key: &[u8], known: Revision) -> Result<bool, CallError> {
         Ok(self.modified(key.to_vec()).await?.is_some_and(|(_, modified)| modified < known))
     }
 
     /// Returns whether a key exists although nobody in this session uses it. Somebody may use its number for a moment
     /// while the key is read. So two reads must find the same key.
-    async fn is_revived(&self, key: &[u8], lease: i64) -> Result<bool, Option<Error>> {
+    async fn is_revived(&self, key: &[u8], lease: i64) -> Result<bool, CallError> {
         let mut seen = None;
         while let Some(until) = self.numbers.strange_until(key, lease) {
             match self.modified(key.to_vec()).await? {
@@ -112,7 +112,7 @@ impl Core {
     }
 
     /// Returns the create revision and the mod revision of a key, if it exists.
-    async fn modified(&self, key: Vec<u8>) -> Result<Option<(Revision, Revision)>, Option<Error>> {
+    async fn modified(&self, key: Vec<u8>) -> Result<Option<(Revision, Revision)>, CallError> {
         let mut kv = self.kv.clone();
         let reply = self.call(kv.get(key, None)).await?;
         Ok(reply.kvs().first().map(|kv| (kv.create_revision(), kv.mod_revision())))

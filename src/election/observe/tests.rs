@@ -105,7 +105,7 @@ fn only_what_waiting_cannot_mend_ends_an_observer() {
     assert!(matches!(Break::cancelled(denied, 0), Break::Denied(_)));
     assert!(matches!(Break::cancelled("etcdserver: mvcc: required revision has been compacted", 7), Break::Compacted));
     assert!(matches!(Break::cancelled("etcdserver: no leader", 0), Break::Broken(_)));
-    assert!(matches!(Break::from(Some(etcd_client::Error::InvalidArgs("no".into()))), Break::Failed(_)));
-    assert!(matches!(Break::from(Some(etcd_client::Error::WatchError("gone".into()))), Break::Broken(_)));
-    assert!(matches!(Break::from(None), Break::Broken(_)));
+    assert!(matches!(Break::from(CallError::Etcd(etcd_client::Error::InvalidArgs("no".into()))), Break::Failed(_)));
+    assert!(matches!(Break::from(CallError::Etcd(etcd_client::Error::WatchError("gone".into()))), Break::Broken(_)));
+    assert!(matches!(Break::from(CallError::TimedOut), Break::Broken(_)));
 }

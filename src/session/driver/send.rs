@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::state::Places;
 use crate::engine::messages::{Failure, Op, Reply, Request};
 use crate::engine::wire::{Call, Response};
-use crate::error::{Error, Loss, Verdict, verdict};
+use crate::error::{CallError, Error, Loss, Verdict};
 use crate::retry;
 use crate::session::core::Core;
 
@@ -23,7 +23,7 @@ impl Core {
                 // After a rewind, no reply counts while the watch stream of the former history may still report.
                 Ok(reply) if core.watches_this_history() => Some(reply),
                 failed => {
-                    let failure = Box::pin(core.judge(&request, failed.err().flatten()));
+                    let failure = Box::pin(core.judge(&request, failed.err().unwrap_or(CallError::TimedOut)));
                     core.closing.run_until_cancelled(failure).await.map(Reply::Failed)
                 }
             };
@@ -43,9 +43,9 @@ impl Core {
         request.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
     }
 
-    /// Returns what an error means, when it is time for the next request. `None` means that there was no answer.
-    async fn judge(self: &Arc<Self>, request: &Request, error: Option<etcd_client::Error>) -> Failure {
-        let (name, meaning) = (request.name.as_str(), error.as_ref().map_or(Verdict::Unknown, verdict));
+    /// Returns what an error means, when it is time for the next request.
+    async fn judge(self: &Arc<Self>, request: &Request, error: CallError) -> Failure {
+        let (name, meaning) = (request.name.as_str(), error.verdict());
         tracing::debug!(name, ?error, ?meaning, "a request failed");
         let error = self.failed(error);
         let (failure, error) = match meaning {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 
-use crate::error::{Error, Verdict, verdict};
+use crate::error::{CallError, Error, Verdict};
 use crate::name::Revision;
 use crate::owner::lease_of;
 use crate::retry;
@@ -104,7 +104,7 @@ impl KeyWriter {
                     }
                     return Err(unwritten);
                 }
-                Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {
+                Err(error) => match error.verdict() {
                     Verdict::Unknown => {}
                     passing => {
                         self.unsure = unsure;
@@ -136,7 +136,7 @@ impl KeyWriter {
         Err(Unwritten::NoLease)
     }
 
-    async fn send(&self, core: &Core, lease: &Lease, value: &[u8]) -> Result<TxnResponse, Option<etcd_client::Error>> {
+    async fn send(&self, core: &Core, lease: &Lease, value: &[u8]) -> Result<TxnResponse, CallError> {
         let fence = core.fence_key(lease.id);
         let conditions = [
             Compare::mod_revision(fence.as_str(), CompareOp::Equal, lease.fence()),
@@ -156,7 +156,7 @@ impl KeyWriter {
         lease: &Lease,
         reply: &TxnResponse,
         value: &[u8],
-    ) -> Result<Result<bool, Unwritten>, Option<etcd_client::Error>> {
+    ) -> Result<Result<bool, Unwritten>, CallError> {
         if reply.succeeded() {
             self.may_exist = false;
             self.modified = reply.header().map_or(0, |header| header.revision());
@@ -236,7 +236,7 @@ impl KeyWriter {
                     core.remember_change(lease, &self.key, other.map_or(at, |other| other.mod_revision()));
                     return Ok(!self.unsure || may_fence);
                 }
-                Err(error) => match error.as_ref().map_or(Verdict::Unknown, verdict) {
+                Err(error) => match error.verdict() {
                     Verdict::NoLease => return Ok(true),
                     Verdict::Reauthenticate => drop(core.reauthenticate().await),
                     Verdict::Unknown => self.unsure = true,

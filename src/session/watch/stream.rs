@@ -19,7 +19,7 @@ use super::ids::Ids;
 use super::{Request, Scope, Sending, State, Watches};
 use crate::client::kv::Epoch;
 use crate::client::requests::FRESH;
-use crate::error::{Verdict, is_denial, is_stale_token, verdict};
+use crate::error::{Verdict, is_denial, is_stale_token};
 use crate::name::Revision;
 use crate::printable::printable;
 use crate::session::core::{Core, FinishOnPanic};
@@ -120,7 +120,7 @@ async fn open(core: &Core, fresh_until: Instant, epoch: Epoch) -> Result<Stream,
         let mut state = core.watches.lock();
         let State { fence_watch, watches, .. } = &mut *state;
         let (key, _) = fence_watch.as_ref().expect("a session has a lease before a stream");
-        let watch = watches.get_mut(key).expect("the fence_watch is kept though it be refused");
+        let watch = watches.get_mut(key).expect("the watch of the fence key is kept even if etcd refuses it");
         watch.sent = true;
         (watch.id, key.clone())
     };
@@ -141,10 +141,10 @@ async fn open(core: &Core, fresh_until: Instant, epoch: Epoch) -> Result<Stream,
             })
         }
         Err(error) => {
-            if error.as_ref().is_some_and(|error| verdict(error) == Verdict::Reauthenticate) {
+            if error.verdict() == Verdict::Reauthenticate {
                 let _ = core.reauthenticate().await;
             }
-            Err(error.map_or_else(|| "no answer in time".to_owned(), |error| error.to_string()))
+            Err(error.to_string())
         }
     }
 }
