@@ -120,7 +120,7 @@ impl Follower {
                     seen.as_mut()?.next().await
                 } => match observation {
                     Some(Ok(observation)) => {
-                        delays = retry::delays_up_to(DENIED);
+                        delays.reset();
                         leader = Some(match observation {
                             Observation::Leader(now) => Some(now),
                             Observation::Vacant => None,

@@ -249,7 +249,7 @@ impl Election {
             }
             probation = self.preference.next_probation(probation, elected.elapsed());
             if elected.elapsed() >= ttl {
-                pauses = retry::delays_up_to(ttl);
+                pauses.reset();
                 continue;
             }
             tokio::select! {

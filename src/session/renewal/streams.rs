@@ -37,8 +37,7 @@ enum End {
 
 /// Renews a lease until it is lost.
 pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> Loss {
-    let delays = || retry::delays_up_to(lease.ttl / 20);
-    let mut pauses = delays();
+    let mut pauses = retry::delays_up_to(lease.ttl / 20);
     let mut streams = vec![stream(core, requests, lease, failure).boxed()];
     loop {
         let silence = times::silence(lease.sent(), lease.ttl, streams.len());
@@ -57,7 +56,7 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
                 tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
                 failure.set(Some(why));
                 if renewed {
-                    pauses = delays();
+                    pauses.reset();
                 }
                 let pause = pauses.next();
                 let again: BoxFuture<'_, End> = Box::pin(async move {
