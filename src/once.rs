@@ -21,7 +21,6 @@ use crate::error::{Error, Result};
 use crate::lock::Mutex;
 use crate::owner::lease_of;
 use crate::session::Session;
-use crate::session::lease::revoke;
 use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
 
 /// Where the records lie, beside the queue.
@@ -190,7 +189,7 @@ impl Once {
         session.core().write_once(&Txn::new().when([unchanged]).and_then([TxnOp::delete(key, None)])).await?;
         // If this fails, the empty lease expires.
         let limit = session.core().call_limit;
-        let _ = timeout(limit, revoke(&mut session.client().lease_client(), lease_of(&record), limit)).await;
+        let _ = timeout(limit, session.core().revoke(lease_of(&record))).await;
         Ok(true)
     }
 

@@ -129,6 +129,38 @@ impl Requests {
         })
     }
 
+    /// Repeats calls that do no harm twice, until they succeed. Logs in again if the token has expired. Returns an error
+    /// if etcd refuses a call or the login for good. The caller limits the time.
+    pub(crate) async fn retry<T, F: Future<Output = Result<T, CallError>>>(&self, calls: impl Fn() -> F) -> Result<T> {
+        let mut delays = retry::delays();
+        loop {
+            let error = match calls().await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            match error.verdict() {
+                Verdict::Never => return Err(self.failed(error)),
+                Verdict::Reauthenticate => self.reauthenticate().await?,
+                _ => {}
+            }
+            sleep(delays.next()).await;
+        }
+    }
+
+    /// Revokes a lease, and completes when etcd does not know it any more. The caller limits the time.
+    ///
+    /// Returns an error if etcd refuses for good, as when the user may not write a key of the lease. Nobody renews the
+    /// lease then, so it expires by itself.
+    pub(crate) async fn revoke(&self, lease: i64) -> Result<()> {
+        self.retry(|| async {
+            match self.call(self.client.lease_client().revoke(lease)).await {
+                Err(error) if error.verdict() != Verdict::NoLease => Err(error),
+                _ => Ok(()),
+            }
+        })
+        .await
+    }
+
     /// Commits `txn` once. Sends it again, for as long as one call may take, only if it was not applied for sure.
     pub(crate) async fn write_once(&self, txn: &Txn) -> Result<TxnResponse> {
         let (begun, mut delays) = (Instant::now(), retry::delays());

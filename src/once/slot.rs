@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{sleep, timeout};
 
-use crate::error::{CallError, Error, Result, Verdict, code, is_granted_before, is_stale_token};
+use crate::error::{CallError, Error, Result, code, is_granted_before, is_stale_token};
 use crate::guard::Guard;
 use crate::name::Key;
 use crate::owner::lease_of;
 use crate::retry;
 use crate::session::builder::MAX_TTL;
-use crate::session::lease::{random_id, revoke};
+use crate::session::lease::random_id;
 use crate::session::watch::list::wait_deleted;
 use etcd_client::{LeaseGrantOptions, PutOptions, Txn, TxnOp};
 
@@ -93,23 +93,16 @@ impl Slot {
     async fn grant(&self, lease: i64, keep: Duration) -> Result<()> {
         let core = self.guard.session().core();
         let ttl = keep.as_secs().clamp(1, MAX_TTL).cast_signed();
-        let mut client = self.guard.session().client().lease_client();
-        let mut delays = retry::delays();
-        loop {
+        core.retry(|| async {
             // The id is of our own choice, so that a grant that was not heard of is not repeated.
             let options = LeaseGrantOptions::new().with_id(lease);
-            let error = match core.call(client.grant(ttl, Some(options))).await {
-                Ok(_) => return Ok(()),
-                Err(CallError::Etcd(error)) if is_granted_before(&error) => return Ok(()),
-                Err(error) => error,
-            };
-            match error.verdict() {
-                Verdict::Never => return Err(core.failed(error)),
-                Verdict::Reauthenticate => core.reauthenticate().await?,
-                _ => {}
+            match core.call(core.client.lease_client().grant(ttl, Some(options))).await {
+                Ok(_) => Ok(()),
+                Err(CallError::Etcd(error)) if is_granted_before(&error) => Ok(()),
+                Err(error) => Err(error),
             }
-            sleep(delays.next()).await;
-        }
+        })
+        .await
     }
 
     async fn put(&self, key: &str, lease: i64) -> Result<()> {
@@ -152,7 +145,6 @@ impl Drop for PendingRecord<'_> {
     fn drop(&mut self) {
         let (core, lease, seen) = (self.guard.session().core().clone(), self.lease, self.seen.map(str::to_owned));
         let lock = (Key::from(self.guard.key().as_bytes()), self.guard.token().0);
-        let mut client = self.guard.session().client().lease_client();
         self.guard.session().core().spawn(async move {
             let forgetting = async {
                 if let Some(record) = &seen {
@@ -172,7 +164,7 @@ impl Drop for PendingRecord<'_> {
                         return;
                     }
                 }
-                revoke(&mut client, lease, core.call_limit).await;
+                let _ = core.revoke(lease).await;
             };
             let _ = timeout(core.ttl(), forgetting).await;
         });

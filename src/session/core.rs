@@ -218,12 +218,7 @@ impl Core {
     }
 
     pub(super) fn revoker(&self) -> Revoker {
-        Revoker {
-            client: self.client.lease_client(),
-            runtime: self.runtime.clone(),
-            limit: self.call_limit,
-            closing: self.closing.clone(),
-        }
+        Revoker { requests: self.requests.clone(), runtime: self.runtime.clone(), closing: self.closing.clone() }
     }
 
     /// Returns whether all deletions that the watch stream reports from now on belong to the present history.

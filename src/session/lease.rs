@@ -8,16 +8,15 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::kv::Epoch;
+use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment};
-use crate::error::{Loss, Verdict, verdict};
+use crate::error::Loss;
 use crate::name::{Key, Revision};
-use crate::retry;
 use crate::sync::lock;
-use etcd_client::LeaseClient;
 
 /// If no other reason for a missing key is found within this time, the key counts as deleted.
 pub(super) const REASON_LIMIT: Duration = Duration::from_millis(500);
@@ -43,9 +42,8 @@ pub(crate) struct Lease {
 
 /// What is needed to revoke a lease in the background.
 pub(crate) struct Revoker {
-    pub(crate) client: LeaseClient,
+    pub(crate) requests: Requests,
     pub(crate) runtime: tokio::runtime::Handle,
-    pub(crate) limit: Duration,
     pub(crate) closing: CancellationToken,
 }
 
@@ -171,18 +169,6 @@ impl Lease {
     }
 }
 
-/// Repeats the request until etcd does not know the lease any more, or refuses for good. Each may take `limit`.
-pub(crate) async fn revoke(client: &mut LeaseClient, id: i64, limit: Duration) {
-    let mut delays = retry::delays();
-    loop {
-        match timeout(limit, client.revoke(id)).await {
-            Ok(Ok(_)) => return,
-            Ok(Err(error)) if matches!(verdict(&error), Verdict::NoLease | Verdict::Never) => return,
-            _ => sleep(delays.next()).await,
-        }
-    }
-}
-
 /// etcd may still have a lease that the session has given up: after its deadline, or after the history was rewound.
 /// Then the lease is revoked when nobody refers to it any more. Until then the keys of existing guards stay, because
 /// their owners may still believe that they hold.
@@ -191,21 +177,22 @@ impl Drop for Lease {
         if !matches!(self.loss.get(), Some(Loss::Expired | Loss::Refused | Loss::Rewound)) {
             return;
         }
-        let Revoker { client, runtime, limit, closing } = &self.revoker;
-        let (mut client, id, limit, closing) = (client.clone(), self.id, *limit, closing.clone());
+        let requests = self.revoker.requests.clone();
+        let closing = self.revoker.closing.clone();
+        let id = self.id;
         let may_have_keys = self.fence() != 0;
-        runtime.spawn(async move {
+        self.revoker.runtime.spawn(async move {
             if !may_have_keys {
-                let _ = timeout(limit, client.revoke(id)).await;
+                let _ = requests.call(requests.client.lease_client().revoke(id)).await;
                 return;
             }
             // If etcd was down, it gives the lease its whole TTL again when it is back.
             let over = async {
                 closing.cancelled().await;
-                sleep(limit).await;
+                sleep(requests.call_limit).await;
             };
             tokio::select! {
-                () = revoke(&mut client, id, limit) => {}
+                _ = requests.revoke(id) => {}
                 () = over => {}
             }
         });

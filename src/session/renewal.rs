@@ -4,6 +4,7 @@ mod first_lease;
 mod streams;
 pub(super) mod thread;
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,8 +141,8 @@ async fn watchdog(Renewer { core, requests }: &Renewer, lease: &Lease, failure: 
     }
 }
 
-/// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Tries until the lease has
-/// expired by itself.
+/// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Returns at the latest when
+/// the lease has expired by itself.
 async fn close(renewer: &Renewer, lease: &Lease) {
     let core = &renewer.core;
     core.phase.send_replace(Phase::Closing { last: lease.id });
@@ -152,23 +153,15 @@ async fn close(renewer: &Renewer, lease: &Lease) {
         let _ = timeout(remaining(), core.runs.wait()).await;
     }
     let expires_in = (lease.sent() + lease.ttl).since(Moment::now());
-    if timeout(expires_in, revoke(renewer, lease)).await.is_err() {
-        tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
-    }
-}
-
-/// Repeats the request until etcd no longer knows the lease.
-async fn revoke(renewer: &Renewer, lease: &Lease) {
-    let mut delays = retry::delays();
-    loop {
-        let mut client = renewer.requests.client.lease_client();
-        match renewer.requests.call(client.revoke(lease.id)).await {
-            Ok(_) => return,
-            Err(error) if error.verdict() == Verdict::NoLease => return,
-            Err(error) if error.verdict() == Verdict::Reauthenticate => drop(renewer.requests.reauthenticate().await),
-            Err(_) => {}
+    let revoked = async {
+        if let Err(error) = renewer.requests.revoke(lease.id).await {
+            tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session waits until it expires");
+            // The caller of `close` expects that the keys are gone when it returns.
+            pending::<()>().await;
         }
-        sleep(delays.next()).await;
+    };
+    if timeout(expires_in, revoked).await.is_err() {
+        tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
     }
 }
 

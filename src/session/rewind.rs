@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use tokio::time::sleep;
-
 use super::core::{Core, Phase};
 use super::lease::Lease;
-use crate::error::{CallError, Verdict};
+use crate::error::CallError;
 use crate::name::Revision;
-use crate::retry;
 use etcd_client::LeaseTimeToLiveOptions;
 
 /// Limits the memory of a session that registers ever new keys.
@@ -37,33 +34,20 @@ impl Core {
 
     /// Asks etcd until it has answered, or the lease has ended. Ends the lease if the history was rewound.
     pub(super) async fn doubt_history(self: &Arc<Self>) {
-        let mut delays = retry::delays();
-        loop {
-            let lease = match &*self.phase.borrow() {
-                Phase::Leased(lease) => lease.clone(),
-                // The session has no lease. The present history will grant the next one.
-                _ => return,
-            };
-            let found = tokio::select! {
-                found = self.is_as_it_was(&lease) => found,
-                // An ended lease is revoked only when its last reference is dropped.
-                () = lease.over() => return,
-            };
-            match found {
-                Ok(true) => return,
-                // Nobody uses the keys of a lease that has ended, so they prove nothing.
-                Ok(false) if lease.loss().is_some() => return,
-                Ok(false) => return lease.disown(),
-                // The user may not read these keys.
-                Err(error) if error.verdict() == Verdict::Never => return,
-                Err(error) => {
-                    drop(lease);
-                    if error.verdict() == Verdict::Reauthenticate {
-                        let _ = self.reauthenticate().await;
-                    }
-                    sleep(delays.next()).await;
-                }
-            }
+        let lease = match &*self.phase.borrow() {
+            Phase::Leased(lease) => lease.clone(),
+            // The session has no lease. The present history will grant the next one.
+            _ => return,
+        };
+        let is_as_it_was = tokio::select! {
+            // If the user may not read these keys, they prove nothing.
+            found = self.retry(|| self.is_as_it_was(&lease)) => found.unwrap_or(true),
+            // An ended lease is revoked only when its last reference is dropped.
+            () = lease.over() => return,
+        };
+        // Nobody uses the keys of a lease that has ended, so they prove nothing, either.
+        if !is_as_it_was && lease.loss().is_none() {
+            lease.disown();
         }
     }
 

@@ -2,9 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::common::{self, DropFlag, TestResult, World, endless, equals, on_etcd, soon, until};
+use tenure::testing::FakeEtcd;
 use tenure::{Error, Health, Loss};
+use tokio::time::{Instant, sleep};
+
+/// gRPC's code.
+const PERMISSION_DENIED: i32 = 7;
 
 /// First those who hold are told, then the work is dropped, and only then does the next one get its turn.
 #[tokio::test]
@@ -46,7 +52,7 @@ async fn the_work_is_dropped_before_the_key_goes() -> TestResult {
     struct Slow(Arc<AtomicBool>);
     impl Drop for Slow {
         fn drop(&mut self) {
-            std::thread::sleep(std::time::Duration::from_millis(20));
+            std::thread::sleep(Duration::from_millis(20));
             self.0.store(true, Ordering::SeqCst);
         }
     }
@@ -121,7 +127,7 @@ async fn a_session_closed_while_it_asks_for_a_lease_leaves_none() -> TestResult 
             world.client().lease_revoke(session.lease_id()).await?;
             soon("the loss", health.changed()).await?;
             // Now it asks for the next. Closed, or dropped, somewhere on the way.
-            tokio::time::sleep(std::time::Duration::from_micros(n / 2 * 100)).await;
+            sleep(Duration::from_micros(n / 2 * 100)).await;
             if n % 2 == 0 {
                 soon("it is closed", session.close()).await?;
             }
@@ -137,7 +143,7 @@ async fn a_session_closed_while_it_asks_for_a_lease_leaves_none() -> TestResult 
 #[tokio::test]
 async fn closing_ends_at_the_deadline_where_etcd_does_not_answer() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = world.etcd.session(std::time::Duration::from_secs(2)).await?;
+        let session = world.etcd.session(Duration::from_secs(2)).await?;
         let guard = session.mutex("name").lock().await?;
         let (flag, dropped) = DropFlag::new();
         let mutex = session.mutex("name");
@@ -160,7 +166,7 @@ async fn closing_ends_at_the_deadline_where_etcd_does_not_answer() -> TestResult
 #[tokio::test]
 async fn closing_takes_no_longer_than_the_ttl() -> TestResult {
     on_etcd(async |world: &World| {
-        let ttl = std::time::Duration::from_secs(3);
+        let ttl = Duration::from_secs(3);
         for frozen in [true, false] {
             let session = world.etcd.session(ttl).await?;
             let guard = session.mutex("name").lock().await?;
@@ -235,7 +241,7 @@ fn a_session_that_outlives_its_runtime_is_closed() -> TestResult {
     let (outer, inner) = (runtime()?, runtime()?);
     let etcd = outer.block_on(tenure::testing::Etcd::start())?;
     let (session, guard, ticket) = inner.block_on(async {
-        let session = etcd.session(std::time::Duration::from_secs(2)).await?;
+        let session = etcd.session(Duration::from_secs(2)).await?;
         let guard = session.mutex("name").lock().await?;
         let ticket = session.mutex("name").enqueue().await?;
         let term = session.election("name/office").campaign("value").await?;
@@ -253,7 +259,7 @@ fn a_session_that_outlives_its_runtime_is_closed() -> TestResult {
         assert_eq!(*session.health().borrow(), Health::Lost(Loss::Closed));
         soon("it is closed", session.close()).await?;
         drop((guard, ticket, term, session));
-        let session = etcd.session(std::time::Duration::from_secs(2)).await?;
+        let session = etcd.session(Duration::from_secs(2)).await?;
         soon("the lock is free", session.mutex("name").lock()).await?.unlock().await?;
         Ok(())
     })
@@ -305,7 +311,7 @@ async fn dropping_the_last_handle_revokes_the_lease() -> TestResult {
 #[tokio::test]
 async fn a_guard_a_ticket_and_a_run_keep_the_session() -> TestResult {
     on_etcd(async |world: &World| {
-        let guard = world.etcd.session(std::time::Duration::from_secs(2)).await?.mutex("name").lock().await?;
+        let guard = world.etcd.session(Duration::from_secs(2)).await?.mutex("name").lock().await?;
         let mut ticket = world.session().await?.mutex("name").enqueue().await?;
         // Renewed twice over, and still there.
         let first = guard.deadline();
@@ -344,4 +350,20 @@ async fn a_run_returns_what_its_work_returns() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// `close` promises that the keys are gone, so it must not return just because etcd refuses to revoke the lease.
+#[tokio::test(start_paused = true)]
+async fn closing_waits_for_the_expiry_of_a_lease_that_etcd_refuses_to_revoke() -> TestResult {
+    let (etcd, ttl) = (FakeEtcd::new(), Duration::from_secs(10));
+    let (session, other) = (etcd.session(ttl).await?, etcd.session(10 * ttl).await?);
+    let _guard = session.mutex("name").lock().await?;
+    // Nothing else is on its way then.
+    sleep(Duration::from_millis(500)).await;
+    let expiry = Instant::now() + session.deadline().remaining();
+    etcd.fail_next(PERMISSION_DENIED, "etcdserver: permission denied");
+    session.close().await?;
+    assert!(Instant::now() >= expiry);
+    assert!(other.mutex("name").try_lock_for(Duration::from_secs(1)).await?.is_some());
+    Ok(())
 }
