@@ -10,6 +10,7 @@ pub(crate) mod builder;
 pub(crate) mod core;
 pub(crate) mod direct;
 pub(crate) mod driver;
+mod fence;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod lease;

@@ -14,6 +14,13 @@ pub(crate) type RequestId = u64;
 /// The limit of a list that has none.
 pub(crate) const ALL: usize = usize::MAX;
 
+/// Returns whether a write of the fence key at the revision `written` proves that etcd's history was rewound. The session
+/// knew the revision `known` when it sent the request. Within one history, every write has a new revision. A fence that
+/// gets its old revision again stops no late request.
+pub(crate) fn fence_proves_rewind(known: Revision, written: Revision) -> bool {
+    written <= known
+}
+
 /// What is fixed for the life of an engine.
 #[derive(Debug)]
 pub(crate) struct EngineConfig {

@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::mem::{discriminant, replace};
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch as channel};
@@ -16,14 +16,11 @@ use super::driver::state::Driver;
 use super::health::Health;
 use super::lease::{Lease, Revoker};
 use super::per_name::PerName;
-use super::watch::{Watcher, Watches};
-use crate::client::kv::Kv;
+use super::watch::Watches;
 use crate::client::requests::Requests;
-use crate::engine::messages::Notice;
-use crate::error::{CallError, Error, Loss, Result};
-use crate::name::{self, Key, KeyNumbers, Revision};
+use crate::error::{Error, Loss, Result};
+use crate::name::{KeyNumbers, Revision};
 use crate::telemetry;
-use etcd_client::{self, PutOptions};
 
 /// The state that the tasks of a session share.
 pub(crate) struct Core {
@@ -138,14 +135,6 @@ impl Core {
         &self.namespace
     }
 
-    pub(crate) fn fence_value(&self) -> Arc<str> {
-        self.fence_value.clone()
-    }
-
-    pub(crate) fn fence_key(&self, lease: i64) -> String {
-        name::fence_key(&self.namespace, lease)
-    }
-
     /// Spawns `task`. The session ends if it panics.
     pub(crate) fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
         let core = self.clone();
@@ -181,8 +170,7 @@ impl Core {
     }
 
     pub(super) fn begin(self: &Arc<Self>, lease: &Arc<Lease>) {
-        let fence = Key::from(self.fence_key(lease.id).into_bytes());
-        self.watches.watch_fence(fence, Arc::new(FenceWatch(Arc::downgrade(self))));
+        self.watch_fence(lease);
         self.phase.send_replace(Phase::Leased(lease.clone()));
         self.set_health(Health::Safe);
     }
@@ -204,17 +192,6 @@ impl Core {
         ended.inspect(|lease| lease.wake());
         self.check_lease();
         self.set_health(Health::Lost(Loss::Closed));
-    }
-
-    /// Rewrites the fence key: every put that was made before is void from then on.
-    pub(crate) async fn rewrite_fence(&self, lease: &Lease) -> Result<Revision, CallError> {
-        self.call(self.put_fence_key(self.kv.clone(), lease.id)).await
-    }
-
-    pub(super) async fn put_fence_key(&self, mut kv: Kv, lease: i64) -> Result<Revision, etcd_client::Error> {
-        let options = PutOptions::new().with_lease(lease);
-        let put = kv.put(self.fence_key(lease), &*self.fence_value(), Some(options)).await?;
-        Ok(put.header().map_or(0, |header| header.revision()))
     }
 
     pub(super) fn revoker(&self) -> Revoker {
@@ -239,17 +216,5 @@ impl Deref for Core {
 
     fn deref(&self) -> &Requests {
         &self.requests
-    }
-}
-
-/// Watches the session's fence key. If it is deleted, the lease may have been revoked.
-struct FenceWatch(Weak<Core>);
-
-impl Watcher for FenceWatch {
-    fn tell(self: Arc<Self>, notice: &Notice) {
-        // A watch that has just started may have missed the deletion.
-        if let (Notice::Changed { .. } | Notice::Covered { .. }, Some(core)) = (notice, self.0.upgrade()) {
-            core.doubt_lease();
-        }
     }
 }

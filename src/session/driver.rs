@@ -211,7 +211,8 @@ impl Core {
     }
 
     fn new_places(&self, lease: &Arc<Lease>) -> Places {
-        let (fence_key, fence_value, is_direct) = (self.fence_key(lease.id), self.fence_value(), self.direct.is_some());
+        let (fence_key, fence_value, is_direct) =
+            (self.fence_key(lease.id), self.fence_value.clone(), self.direct.is_some());
         let config = EngineConfig { lease: lease.id, fence_key, fence_value, is_direct, limits: Limits::USUAL };
         let (views, questions, given_up) = Default::default();
         let engine = Engine::new(config, self.numbers.clone());

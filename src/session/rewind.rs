@@ -23,7 +23,6 @@ impl Core {
             self.spawn(async move {
                 tokio::select! {
                     rewritten = core.rewrite_fence(&lease) => if let Ok(fence) = rewritten {
-                        lease.learn_fence(fence);
                         lease.changes().retain(|_, at| *at > fence);
                     },
                     () = lease.over() => {}

@@ -11,7 +11,7 @@ use std::mem::take;
 use super::{Context, Place, Queue, Stage};
 use crate::engine::line::Absence;
 use crate::engine::messages::{
-    Cause, Deletion, End, Failure, HandOver, Op, Output, PlaceEvent, PlaceId, Reply, Request,
+    Cause, Deletion, End, Failure, HandOver, Op, Output, PlaceEvent, PlaceId, Reply, Request, fence_proves_rewind,
 };
 use crate::error::Loss;
 
@@ -80,8 +80,7 @@ impl Queue {
             let again = if fence && !is_refused { &mut self.exits.fenced } else { &mut self.exits.plain };
             return keys.iter().rev().for_each(|key| again.push_front(key.clone()));
         };
-        // Within one history, a write has a new revision. With the old one, the fence would stop no late request.
-        if fence && at <= request.fence {
+        if fence && fence_proves_rewind(request.fence, at) {
             return context.outputs.push(Output::EndLease(Loss::Rewound));
         }
         if fence {

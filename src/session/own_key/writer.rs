@@ -169,7 +169,9 @@ impl KeyWriter {
         let (own, fence) = (found.next().flatten(), found.next().flatten());
         match fence {
             Some(fence) => lease.learn_fence(fence.mod_revision()),
-            None => lease.learn_fence(core.rewrite_fence(lease).await?),
+            None => {
+                core.rewrite_fence(lease).await?;
+            }
         }
         let (created, modified) = (replace(&mut self.created, 0), replace(&mut self.modified, 0));
         let is_ours = |own: &KeyValue| self.leases.contains(&lease_of(own)) && lease_of(own) != 0;
@@ -206,10 +208,7 @@ impl KeyWriter {
             } else {
                 Compare::mod_revision(self.key.as_str(), CompareOp::Equal, self.modified)
             };
-            let fence = (self.unsure && may_fence).then(|| {
-                let options = PutOptions::new().with_lease(lease.id);
-                TxnOp::put(core.fence_key(lease.id), &*core.fence_value(), Some(options))
-            });
+            let fence = (self.unsure && may_fence).then(|| core.fence_op(lease.id));
             let delete = TxnOp::delete(self.key.as_str(), None);
             let ops: Vec<_> = fence.clone().into_iter().chain([delete]).collect();
             let find = TxnOp::get(self.key.as_str(), Some(GetOptions::new().with_keys_only()));
@@ -220,11 +219,7 @@ impl KeyWriter {
                 Ok(reply) => {
                     let at = reply.header().map_or(0, |header| header.revision());
                     if self.unsure && may_fence {
-                        match at {
-                            // Only a rewind gives a revision out twice. This fence stops no late write.
-                            at if at == known => lease.disown(),
-                            at => lease.learn_fence(at),
-                        }
+                        lease.fence_rewritten(known, at);
                     }
 
                     // If the write that moves the key was not applied, it is still on the earlier lease.
