@@ -5,6 +5,7 @@
 //! | [`endpoints`] | How may a caller name etcd's addresses? |
 //! | [`connect`] | How is a client connected and logged in? |
 //! | [`requests`] | How long may a call take, and when is it repeated? |
+//! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
 //! | [`history`] | What proves that etcd's history was rewound? |
 
@@ -13,6 +14,7 @@ pub(crate) mod endpoints;
 pub(crate) mod history;
 pub(crate) mod kv;
 pub(crate) mod requests;
+pub(crate) mod watch_token;
 
 pub use self::connect::{connect_client, connect_options};
 pub use self::endpoints::Endpoints;

@@ -21,9 +21,6 @@ use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 /// proposals of the largest size that etcd takes.
 pub(crate) const MAX_REPLY: usize = i32::MAX as usize;
 
-/// How long a new token is certainly valid.
-pub(crate) const FRESH: Duration = Duration::from_secs(1);
-
 /// A login that takes longer may have met a member that hangs. Whoever needs a token then makes another one.
 pub(crate) const SLOW_LOGIN: Duration = Duration::from_secs(1);
 

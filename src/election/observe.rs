@@ -24,8 +24,9 @@ pub use self::step::Observation;
 use self::step::{Event, State, What, step};
 use super::Leader;
 use crate::client::kv::Epoch;
-use crate::client::requests::{FRESH, Requests};
-use crate::error::{CallError, Error, Result, Verdict, code, is_denial, is_stale_token, verdict};
+use crate::client::requests::Requests;
+use crate::client::watch_token::WatchToken;
+use crate::error::{CallError, Error, Result, Verdict, code, is_denial, verdict};
 use crate::name::{Key, Name};
 use crate::printable::printable;
 use crate::retry;
@@ -151,7 +152,8 @@ impl Observer {
 
     async fn observe(&mut self) -> Error {
         let mut delays = retry::delays();
-        let (mut afresh, mut fresh_until) = (false, Instant::now());
+        let mut afresh = false;
+        let mut token = WatchToken::default();
         loop {
             let opened = Instant::now();
             let why = self.follow(afresh).await;
@@ -161,7 +163,7 @@ impl Observer {
             }
             let why = match why {
                 Break::Failed(error) => return error,
-                Break::Denied(reason) if Instant::now() < fresh_until => {
+                Break::Denied(reason) if token.is_fresh() => {
                     return Error::told(code::PERMISSION_DENIED, &reason);
                 }
                 Break::Denied(reason) => reason,
@@ -180,10 +182,7 @@ impl Observer {
             };
             tracing::debug!(name = self.name.as_str(), why = &*printable(&why), "an observer's watch broke");
             sleep(delays.next()).await;
-            let may_be_stale = is_stale_token(&why) || is_denial(&why);
-            if may_be_stale && self.requests.log_in().await.unwrap_or(true) {
-                fresh_until = Instant::now() + FRESH;
-            }
+            token.renew_after(&self.requests, &why).await;
         }
     }
 

@@ -5,8 +5,8 @@
 //!    opened again.
 //! 3. After each break of the stream, a read shows whether etcd's history was rewound. If it was, the stream is opened
 //!    once more, because a proxy may have kept it open and may wait for future revisions.
-//! 4. If etcd refuses a watch, only its watchers are affected. A missing permission counts only with a fresh token,
-//!    because etcd before 3.5.6 and 3.4.20 reports an expired token in the same way.
+//! 4. If etcd refuses a watch, only its watchers are affected. A missing permission counts only with a fresh
+//!    [token](WatchToken).
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::pin;
@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::ids::Ids;
 use super::{Request, Scope, Sending, State, Watches};
 use crate::client::kv::Epoch;
-use crate::client::requests::FRESH;
-use crate::error::{Verdict, is_denial, is_stale_token};
+use crate::client::watch_token::WatchToken;
+use crate::error::{Verdict, is_denial};
 use crate::name::Revision;
 use crate::printable::printable;
 use crate::session::core::{Core, FinishOnPanic};
@@ -39,14 +39,14 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 async fn keep(core: &Arc<Core>) {
     let mut delays = retry::delays();
-    let mut fresh_until = Instant::now();
+    let mut token = WatchToken::default();
     let mut is_first = true;
     loop {
         // A later rewind ends this epoch, and so the stream.
         let epoch = core.kv.epoch();
         core.watched_history.store(epoch.rewinds(), Ordering::Release);
         let was_first = std::mem::take(&mut is_first);
-        match open(core, fresh_until, epoch.clone()).await {
+        match open(core, token, epoch.clone()).await {
             Ok(mut stream) => {
                 let opened = Instant::now();
                 let rewound = async {
@@ -73,10 +73,7 @@ async fn keep(core: &Arc<Core>) {
                     delays.reset();
                 }
                 sleep(delays.next()).await;
-                let may_be_stale = is_stale_token(&why) || is_denial(&why);
-                if may_be_stale && core.log_in().await.unwrap_or(true) {
-                    fresh_until = Instant::now() + FRESH;
-                }
+                token.renew_after(core, &why).await;
             }
             Err(why) => {
                 core.watches.broken();
@@ -98,8 +95,7 @@ struct Stream {
     cancelling: HashSet<i64>,
     heard: Instant,
     probe: Probe,
-    /// Until then its token is sure to be valid.
-    fresh_until: Instant,
+    token: WatchToken,
 }
 
 /// Whether a silent stream can be trusted: a member that is cut off from its cluster keeps silent if the client
@@ -114,7 +110,7 @@ enum Probe {
     },
 }
 
-async fn open(core: &Core, fresh_until: Instant, epoch: Epoch) -> Result<Stream, String> {
+async fn open(core: &Core, token: WatchToken, epoch: Epoch) -> Result<Stream, String> {
     // A stream opens with its first watch. Every session watches its fence key.
     let (id, key) = {
         let mut state = core.watches.lock();
@@ -137,7 +133,7 @@ async fn open(core: &Core, fresh_until: Instant, epoch: Epoch) -> Result<Stream,
                 cancelling: HashSet::new(),
                 heard: Instant::now(),
                 probe: Probe::Idle,
-                fresh_until,
+                token,
             })
         }
         Err(error) => {
@@ -268,7 +264,7 @@ impl Stream {
             surplus.retain(|other| *other != id);
         }
         let Some(key) = ids.get(&id).cloned() else { return Ok(()) };
-        if !is_denial(reason) || Instant::now() > self.fresh_until {
+        if !is_denial(reason) || !self.token.is_fresh() {
             *doubted = Some(key);
             return Err(reason.to_owned());
         }

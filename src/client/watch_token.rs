@@ -1,0 +1,39 @@
+//! Tells an expired token from a missing permission, when etcd refuses a watch.
+//!
+//! A watch stream keeps the token with which it was opened. etcd before 3.5.6 and 3.4.20 reports an expired token as a
+//! missing permission. So a refusal is final only on a stream that was opened right after a login.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::requests::Requests;
+use crate::error::{is_denial, is_stale_token};
+
+/// How long a new token is certainly valid.
+const FRESH: Duration = Duration::from_secs(1);
+
+/// What is known of the token of a watch stream.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct WatchToken {
+    fresh_until: Option<Instant>,
+}
+
+impl WatchToken {
+    /// Returns whether the token is certainly valid, so that a missing permission is final.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.fresh_until.is_some_and(|until| Instant::now() <= until)
+    }
+
+    /// Logs in for the next stream, if an expired token can explain `why` the last one broke.
+    pub(crate) async fn renew_after(&mut self, requests: &Requests, why: &str) {
+        if !is_stale_token(why) && !is_denial(why) {
+            return;
+        }
+        // If etcd refuses the login for good, no token is better than this one.
+        let is_best = requests.log_in().await.unwrap_or(true);
+        if is_best {
+            self.fresh_until = Some(Instant::now() + FRESH);
+        }
+    }
+}
