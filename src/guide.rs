@@ -3,6 +3,12 @@
 //! Every block of Rust on these pages is compiled with the tests, and most run. The repository has more pages in `docs/`,
 //! for example on scaling and on the architecture.
 
+#[doc = include_str!("guide/choosing.md")]
+pub mod choosing {}
+
+#[doc = include_str!("guide/elections.md")]
+pub mod elections {}
+
 #[doc = include_str!("guide/connecting.md")]
 pub mod connecting {}
 
@@ -14,6 +20,12 @@ pub mod mistakes {}
 
 #[doc = include_str!("guide/fencing.md")]
 pub mod fencing {}
+
+#[doc = include_str!("guide/errors.md")]
+pub mod errors {}
+
+#[doc = include_str!("guide/outages.md")]
+pub mod outages {}
 
 #[doc = include_str!("guide/partitions.md")]
 pub mod partitions {}

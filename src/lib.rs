@@ -1,7 +1,7 @@
 //! Distributed locks and leader election on etcd.
 //!
-//! Locks are granted first come, first served, over all processes and tasks. If a holder loses contact with etcd, its
-//! work is stopped before anybody else can get the lock.
+//! Locks are granted first come, first served, over all processes and tasks. If a holder loses contact with etcd,
+//! [`Mutex::with`] and [`Election::run`] stop its work before its lease can expire.
 //!
 //! ```
 //! # #[tokio::main]
@@ -91,9 +91,13 @@
 //!
 //! | page | question it answers |
 //! |---|---|
+//! | [`guide::choosing`] | Which call does what I want? |
+//! | [`guide::elections`] | How does a term begin and end, and who leads? |
 //! | [`guide::mistakes`] | Which mistakes does the compiler not find? |
 //! | [`guide::leases`] | What can a lease promise, and in which ways does a hold end? |
 //! | [`guide::fencing`] | How do etcd, SQL databases and object stores refuse late writes? |
+//! | [`guide::errors`] | Which errors are worth a retry? |
+//! | [`guide::outages`] | etcd was away: may I keep my state? |
 //! | [`guide::partitions`] | How do replicas share work that is too much for one leader? |
 //! | [`guide::direct`] | How do I hand a lock over faster than etcd commits? |
 //! | [`guide::connecting`] | How do I name etcd's members, use certificates and passwords, and move a cluster? |

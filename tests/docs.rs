@@ -92,7 +92,8 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     }
     for page in Page::all("src/guide") {
         for block in page.blocks() {
-            assert!(["", "go", "redis"].contains(&block.language), "{}: ```{}", page.path.display(), block.language);
+            let known = ["", "no_run", "go", "redis"];
+            assert!(known.contains(&block.language), "{}: ```{}", page.path.display(), block.language);
         }
     }
     Ok(())
@@ -120,6 +121,12 @@ fn flaw(line: &str) -> Option<String> {
         ["tenure", rest @ ..] => tenure(rest),
         // `tests/command/operations.rs` runs them.
         ["etcdctl", ..] => None,
+        ["etcd", flags @ ..] => etcd(flags),
+        ["sudo", "apt", "install", packages @ ..] => {
+            let setup = Page::read("scripts/setup").text;
+            let unknown = packages.iter().find(|package| !setup.contains(&format!("apt+=({package})")));
+            unknown.map(|package| format!("scripts/setup does not install {package}"))
+        }
         [script, flags @ ..] if script.starts_with("scripts/") => {
             // A letter in capitals stands for what is to be filled in.
             let flags: Vec<_> = flags.iter().filter(|flag| flag.starts_with("--")).collect();
@@ -132,11 +139,18 @@ fn flaw(line: &str) -> Option<String> {
     }
 }
 
+/// Whether etcd takes the flags. It reads them, prints its version and ends.
+fn etcd(flags: &[&str]) -> Option<String> {
+    let program = env::var_os("TENURE_ETCD").unwrap_or("etcd".into());
+    let output = Command::new(program).args(flags).arg("--version").output().expect("etcd is installed");
+    (!output.status.success()).then(|| "etcd refuses the flags".into())
+}
+
 /// Whether the features and the example are there.
 fn cargo(words: &[&str]) -> Option<String> {
     let manifest = fs::read_to_string(Path::new(ROOT).join("Cargo.toml")).expect("it can be read");
     let mut own = words.split(|word| *word == "--").next().unwrap_or_default().iter();
-    if !["doc", "install", "run", "test"].contains(own.next()?) {
+    if !["doc", "install", "run", "test", "tree"].contains(own.next()?) {
         return Some("an unknown subcommand of cargo".into());
     }
     while let Some(word) = own.next() {
@@ -156,6 +170,7 @@ fn cargo(words: &[&str]) -> Option<String> {
                 }
             }
             "--path" => assert_eq!(own.next(), Some(&".")),
+            "--edges" => assert_eq!(own.next(), Some(&"normal,build")),
             "--open" | "--no-deps" | "--all-features" => {}
             other => return Some(format!("{other} is not looked at here")),
         }
@@ -216,7 +231,9 @@ fn wrong_command_lines_are_found() {
         "cargo install --path . --features nowhere",
         "scripts/nowhere",
         "scripts/test --nowhere",
-        "etcd --version",
+        "etcd --nowhere",
+        "sudo apt install nowhere",
+        "nowhere --version",
     ] {
         assert!(flaw(line).is_some(), "{line}");
     }
@@ -303,6 +320,20 @@ fn the_readme_links_to_readable_files_of_the_package() {
     }
 }
 
+/// A new measurement must not leave the old figures in the README.
+#[test]
+fn the_figures_of_the_readme_are_rows_of_the_page_on_speed() {
+    let readme = Page::read("README.md");
+    let speed = Page::read("docs/performance.md");
+    let (_, comparison) = readme.text.split_once("## How it compares").expect("the README has that section");
+    let is_row = |line: &&str| line.starts_with('|');
+    let rows: Vec<_> = comparison.lines().skip_while(|line| !is_row(line)).take_while(is_row).collect();
+    assert!(rows.len() > 2, "looked in the wrong place: {rows:?}");
+    for row in rows {
+        assert!(speed.text.contains(row), "docs/performance.md has no row {row}");
+    }
+}
+
 /// `[name]: target`
 fn references(page: &Page) -> impl Iterator<Item = &str> {
     page.text.lines().filter(|line| line.starts_with('[')).filter_map(|line| line.split_once("]: ")).map(|(_, to)| to)
@@ -334,10 +365,10 @@ fn is_function(name: &str, sources: &str) -> bool {
 
 /// `session.mutex(name).lock()` names two functions.
 #[test]
-fn every_call_in_the_readme_is_a_public_function() -> TestResult {
+fn every_call_to_choose_from_is_a_public_function() -> TestResult {
     let sources = sources(&Path::new(ROOT).join("src"))?;
-    let readme = Page::read("README.md");
-    let ends = readme.spans().into_iter().flat_map(|span| span.match_indices('(').map(move |(at, _)| &span[..at]));
+    let page = Page::read("src/guide/choosing.md");
+    let ends = page.spans().into_iter().flat_map(|span| span.match_indices('(').map(move |(at, _)| &span[..at]));
     let calls: BTreeSet<_> =
         ends.filter_map(|before| before.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next()).collect();
     assert!(calls.len() > 10, "looked in the wrong place: {calls:?}");

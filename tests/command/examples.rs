@@ -118,12 +118,12 @@ async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
 }
 
 #[test]
-fn the_readme_shows_the_three_programs_as_they_are() -> TestResult {
-    let readme = fs::read_to_string(Path::new(ROOT).join("README.md"))?;
-    for example in ["nightly", "within", "ready"] {
+fn the_guide_shows_the_whole_programs_as_they_are() -> TestResult {
+    for (page, example) in [("choosing", "within"), ("elections", "ready")] {
+        let text = fs::read_to_string(format!("{ROOT}/src/guide/{page}.md"))?;
         let source = fs::read_to_string(format!("{ROOT}/examples/{example}.rs"))?;
         let (_comment, code) = source.split_once("\n\n").ok_or("no code")?;
-        assert!(readme.contains(code), "the README differs from examples/{example}.rs");
+        assert!(text.contains(code), "src/guide/{page}.md differs from examples/{example}.rs");
     }
     Ok(())
 }
