@@ -25,7 +25,7 @@ pub(crate) mod value;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem::{replace, take};
+use std::mem::take;
 use std::sync::Arc;
 
 use self::line::Absence;
@@ -60,8 +60,13 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(config: EngineConfig, numbers: Arc<KeyNumbers>) -> Self {
-        let (queues, changed, stalled, unswept) = Default::default();
-        Self { context: Context::new(config, numbers), queues, changed, stalled, unswept }
+        Self {
+            context: Context::new(config, numbers),
+            queues: BTreeMap::new(),
+            changed: Vec::new(),
+            stalled: VecDeque::new(),
+            unswept: BTreeSet::new(),
+        }
     }
 
     /// Takes a new place. `fill` gets the name of its key, and returns its value and a revision that etcd has reached.
@@ -106,26 +111,39 @@ impl Engine {
         match notice {
             Notice::Covered { key, from, deleted } => {
                 self.report(key, |queue, _| queue.watching(key, *from));
-                deleted.iter().for_each(|at| self.missing(key, at - 1, *at));
+                if let Some(at) = *deleted {
+                    self.missing(key, at - 1, at);
+                }
             }
-            Notice::Changed { deleted } => deleted.iter().for_each(|(key, at)| self.missing(key, at - 1, *at)),
-            Notice::Denied { key, reason } => _ = self.report(key, |queue, context| queue.denied(context, key, reason)),
+            Notice::Changed { deleted } => {
+                for (key, at) in deleted {
+                    self.missing(key, at - 1, *at);
+                }
+            }
+            Notice::Denied { key, reason } => {
+                self.report(key, |queue, context| queue.denied(context, key, reason));
+            }
             Notice::Receipt { key, created } => {
-                _ = self.report(key, |queue, context| queue.receipt(context, key, *created))
+                self.report(key, |queue, context| queue.receipt(context, key, *created));
             }
         }
     }
 
     /// The watch stream has ended, or is open again. Each watch will begin anew.
     pub(crate) fn interrupted(&mut self) {
-        self.queues.values_mut().for_each(|queue| queue.interrupted(&mut self.context));
+        for queue in self.queues.values_mut() {
+            queue.interrupted(&mut self.context);
+        }
         self.changed.extend(self.queues.keys().cloned());
     }
 
-    /// Takes a mod revision of the fence key into account, and returns the newest. Other keys of the session use the
-    /// same fence.
-    pub(crate) fn fence(&mut self, known: Revision) -> Revision {
-        self.context.fence = self.context.fence.max(known);
+    /// Takes a mod revision of the fence key into account. Other keys of the session use the same fence.
+    pub(crate) fn learn_fence(&mut self, revision: Revision) {
+        self.context.fence = self.context.fence.max(revision);
+    }
+
+    /// Returns the newest mod revision of the fence key that the engine knows.
+    pub(crate) fn fence(&self) -> Revision {
         self.context.fence
     }
 
@@ -154,7 +172,9 @@ impl Engine {
         while self.context.turns > 0
             && let Some(prefix) = self.stalled.pop_front()
         {
-            self.queues.entry(prefix.clone()).and_modify(|queue| queue.is_stalled = false);
+            if let Some(queue) = self.queues.get_mut(&prefix) {
+                queue.is_stalled = false;
+            }
             self.settle_queue(prefix);
         }
         while let Some(prefix) = self.changed.pop() {
@@ -165,14 +185,17 @@ impl Engine {
 
     /// The lease is lost, and every place with it. Returns the last things to do.
     pub(crate) fn end(&mut self) -> Vec<Output> {
-        take(&mut self.queues).into_values().for_each(|queue| queue.lease_lost(&mut self.context));
+        for queue in take(&mut self.queues).into_values() {
+            queue.lease_lost(&mut self.context);
+        }
         take(&mut self.context.outputs)
     }
 
     fn settle_queue(&mut self, prefix: Key) {
         let Some(queue) = self.queues.get_mut(&prefix) else { return };
         queue.settle(&mut self.context);
-        if self.context.turns == 0 && !replace(&mut queue.is_stalled, true) {
+        if self.context.turns == 0 && !queue.is_stalled {
+            queue.is_stalled = true;
             self.stalled.push_back(prefix.clone());
         }
         if queue.needs_sweep() {

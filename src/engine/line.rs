@@ -6,30 +6,43 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::iter::from_fn;
+use std::mem::replace;
 
 use super::messages::{Listed, RequestId};
-use super::rule::{Lane, Rule};
+use super::rule::{Lane, PerLane, Rule};
 use crate::name::{Key, Revision};
+
+/// When a key was last seen, if no reply has shown it since the watch stream was interrupted. It is older than every
+/// revision.
+pub(super) const UNSEEN: Revision = 0;
 
 #[derive(Default)]
 pub(super) struct Line {
-    /// One row for each lane, and one for [`GIVEN`] keys. So nobody has to walk past keys that it does not wait for.
-    rows: [BTreeSet<(Revision, Key)>; 3],
+    /// The keys are kept in separate [rows](Row). So nobody has to walk past keys that it does not wait for.
+    lanes: PerLane<Keys>,
+    handed_over: Keys,
     index: HashMap<Key, Box<Known>>,
     /// For each lane, the create revisions of which the line has all keys.
-    complete: [Span; 2],
+    complete: PerLane<Span>,
     /// Deletions that the replies on their way may not know.
     deleted: HashMap<Key, Absence>,
     /// The same in their order, each with the last request that was sent before.
     deletions: VecDeque<(RequestId, Key, Revision)>,
 }
 
-/// The row of the session's own keys whose holders have handed over. Only candidates wait for them.
-const GIVEN: usize = 2;
+/// Keys by their create revisions.
+type Keys = BTreeSet<(Revision, Key)>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Row {
+    Lane(Lane),
+    /// The session's own keys whose holders have handed over. Only candidates wait for them.
+    HandedOver,
+}
 
 struct Known {
     listed: Listed,
-    row: usize,
+    row: Row,
     seen: Revision,
 }
 
@@ -56,10 +69,13 @@ impl Line {
         }
         match self.index.get_mut(key) {
             Some(known) if known.listed.created != created => return Err(known.listed.created),
-            Some(known) => (known.listed, known.seen) = (listed, known.seen.max(at)),
+            Some(known) => {
+                known.listed = listed;
+                known.seen = known.seen.max(at);
+            }
             None => {
-                let row = Lane::of(key) as usize;
-                self.rows[row].insert((created, key.clone()));
+                let row = Row::Lane(Lane::of(key));
+                self.row_mut(row).insert((created, key.clone()));
                 self.index.insert(key.clone(), Box::new(Known { listed, row, seen: at }));
             }
         }
@@ -78,7 +94,7 @@ impl Line {
     pub(super) fn remove(&mut self, key: &Key, until: Revision) -> Option<Listed> {
         let created = self.created(key).filter(|created| *created <= until)?;
         let known = self.index.remove(key)?;
-        self.rows[known.row].remove(&(created, key.clone()));
+        self.row_mut(known.row).remove(&(created, key.clone()));
         Some(known.listed)
     }
 
@@ -93,20 +109,21 @@ impl Line {
     }
 
     /// The holder of this key has handed over.
-    pub(super) fn give(&mut self, key: &Key) {
+    pub(super) fn hand_over(&mut self, key: &Key) {
         let known = self.index.get_mut(key).expect("the line has the key of every holder");
-        let entry = self.rows[known.row].take(&(known.listed.created, key.clone()));
-        self.rows[GIVEN].extend(entry);
-        known.row = GIVEN;
+        let entry = (known.listed.created, key.clone());
+        let before = replace(&mut known.row, Row::HandedOver);
+        self.row_mut(before).remove(&entry);
+        self.handed_over.insert(entry);
     }
 
     /// Notes that the line has all keys of a lane in a span. Forgets the older keys of others: nobody watches them, so
     /// they would pile up.
     pub(super) fn complete(&mut self, lane: Lane, span: Span, is_own: impl Fn(&Key) -> bool) {
-        let known = &mut self.complete[lane as usize];
+        let known = &mut self.complete[lane];
         let until = if known.since <= span.until { known.until.max(span.until) } else { span.until };
         *known = Span { until, ..span };
-        let older = self.row(lane as usize, Span { since: 0, until: span.since });
+        let older = self.row(Row::Lane(lane), Span { since: 0, until: span.since });
         for key in older.map(|listed| listed.key.clone()).filter(|key| !is_own(key)).collect::<Vec<_>>() {
             self.remove(&key, span.since);
         }
@@ -114,36 +131,52 @@ impl Line {
 
     /// Notes that the session's own key is the only one that a revision has created.
     pub(super) fn extend(&mut self, created: Revision) {
-        self.complete.iter_mut().filter(|span| span.until == created - 1).for_each(|span| span.until = created);
+        for lane in Lane::BOTH {
+            let span = &mut self.complete[lane];
+            if span.until == created - 1 {
+                span.until = created;
+            }
+        }
     }
 
     /// Keeps only the session's own keys, and marks them as unseen.
     pub(super) fn forget(&mut self, is_own: impl Fn(&Key) -> bool) {
-        self.rows.iter_mut().for_each(|row| row.retain(|(_, key)| is_own(key)));
+        for row in [&mut self.lanes.plain, &mut self.lanes.readers, &mut self.handed_over] {
+            row.retain(|(_, key)| is_own(key));
+        }
         self.index.retain(|key, _| is_own(key));
-        self.index.values_mut().for_each(|known| known.seen = 0);
-        (self.complete, self.deleted, self.deletions) = Default::default();
+        for known in self.index.values_mut() {
+            known.seen = UNSEEN;
+        }
+        self.complete = PerLane::default();
+        self.deleted = HashMap::new();
+        self.deletions = VecDeque::new();
     }
 
     /// Returns where the line has all keys that a rule waits for.
     pub(super) fn complete_for(&self, rule: Rule) -> Span {
-        let spans = rule.waits_for().iter().map(|lane| self.complete[*lane as usize]);
+        let spans = rule.waits_for().iter().map(|lane| self.complete[*lane]);
         spans.reduce(|a, b| Span { since: a.since.max(b.since), until: a.until.min(b.until) }).unwrap_or_default()
     }
 
     /// Returns the keys of a span that a rule waits for, the newest first.
     pub(super) fn ahead(&self, rule: Rule, span: Span) -> impl Iterator<Item = &Listed> {
-        let counts = [true, rule.waits_for().contains(&Lane::Readers), !rule.hands_over()];
-        let mut rows = [0, 1, GIVEN].map(|row| counts[row].then(|| self.row(row, span).rev().peekable()));
+        let newest_first = |row| self.row(row, span).rev().peekable();
+        let mut rows = [
+            Some(newest_first(Row::Lane(Lane::Plain))),
+            rule.waits_for().contains(&Lane::Readers).then(|| newest_first(Row::Lane(Lane::Readers))),
+            (!rule.hands_over()).then(|| newest_first(Row::HandedOver)),
+        ];
         from_fn(move || {
             let heads = rows.iter_mut().flatten().filter_map(|row| Some((row.peek()?.created, row)));
-            heads.max_by_key(|(created, _)| *created)?.1.next()
+            let (_, newest) = heads.max_by_key(|(created, _)| *created)?;
+            newest.next()
         })
     }
 
     /// Returns the keys of a lane and a span that were not seen at the revision `at` or later.
     pub(super) fn unseen(&self, lane: Lane, span: Span, at: Revision) -> Vec<(Key, Revision)> {
-        let unseen = self.row(lane as usize, span).filter(|listed| self.seen(&listed.key) < at);
+        let unseen = self.row(Row::Lane(lane), span).filter(|listed| self.seen(&listed.key) < at);
         unseen.map(|listed| (listed.key.clone(), listed.created)).collect()
     }
 
@@ -151,21 +184,32 @@ impl Line {
         self.index.get(key).map(|known| known.listed.created)
     }
 
-    /// Returns the newest revision at which a key is known to have existed, or 0.
+    /// Returns the newest revision at which a key is known to have existed, or [`UNSEEN`].
     pub(super) fn seen(&self, key: &Key) -> Revision {
-        self.index.get(key).map_or(0, |known| known.seen)
+        self.index.get(key).map_or(UNSEEN, |known| known.seen)
     }
 
-    pub(super) fn is_given(&self, key: &Key) -> bool {
-        self.index.get(key).is_some_and(|known| known.row == GIVEN)
+    pub(super) fn is_handed_over(&self, key: &Key) -> bool {
+        self.index.get(key).is_some_and(|known| known.row == Row::HandedOver)
     }
 
     pub(super) fn len(&self) -> usize {
         self.index.len()
     }
 
-    fn row(&self, row: usize, Span { since, until }: Span) -> impl DoubleEndedIterator<Item = &Listed> {
+    fn row(&self, row: Row, Span { since, until }: Span) -> impl DoubleEndedIterator<Item = &Listed> {
         let after = |revision: Revision| (revision + 1, Key::default());
-        self.rows[row].range(after(since)..after(until.max(since))).map(|(_, key)| &self.index[key].listed)
+        let keys = match row {
+            Row::Lane(lane) => &self.lanes[lane],
+            Row::HandedOver => &self.handed_over,
+        };
+        keys.range(after(since)..after(until.max(since))).map(|(_, key)| &self.index[key].listed)
+    }
+
+    fn row_mut(&mut self, row: Row) -> &mut Keys {
+        match row {
+            Row::Lane(lane) => &mut self.lanes[lane],
+            Row::HandedOver => &mut self.handed_over,
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! What the engine hears and says: plain data.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::rule::{Lane, Rule, Stated};
 use super::value::DirectSeal;
@@ -10,6 +11,10 @@ use crate::name::{Key, Name, Revision};
 /// An engine uses no id twice. It does use keys again.
 pub(crate) type PlaceId = u64;
 pub(crate) type RequestId = u64;
+
+/// The interval in which the owner calls [`Engine::sweep`](super::Engine::sweep). The engine has no clock, and counts
+/// sweeps instead.
+pub(crate) const SWEEP: Duration = Duration::from_millis(50);
 
 /// The limit of a list that has none.
 pub(crate) const ALL: usize = usize::MAX;
@@ -113,7 +118,7 @@ pub(crate) enum PlaceEvent {
         created: Revision,
         ahead: Option<usize>,
     },
-    /// It waits, and no other kind of lock has turned it away.
+    /// It waits. It can no longer be refused because another kind of lock uses the name, as far as its list has shown.
     Queued,
     /// The lock is not free.
     Behind,
@@ -125,7 +130,8 @@ pub(crate) enum PlaceEvent {
     Doubted,
     /// Why it is about to be refused.
     Error(Error),
-    /// It may prove its release to other sessions.
+    /// Its holder has released it, and no write of that holder is on its way. So the session may send a receipt to other
+    /// sessions now, before etcd has deleted the key.
     HandedOver,
     Ended(End),
     /// etcd has answered the deletion of its key.
@@ -184,7 +190,7 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     /// Creates the key if it does not exist and the fence is unchanged.
-    Enter { key: Key, value: Arc<[u8]>, way: EnterMode },
+    Enter { key: Key, value: Arc<[u8]>, mode: EnterMode },
     /// Lists before a try, in key order.
     Peek { limit: usize },
     /// Writes the fence key, which somebody has deleted.
@@ -194,7 +200,7 @@ pub(crate) enum Op {
     /// Lists the newest keys that were created up to `until`. Without values, etcd 3.7 reads only its index.
     List { until: Revision, limit: usize, values: bool },
     /// Lists the session's own keys in a lane.
-    Check(Lane),
+    ListOwn(Lane),
     /// Deletes keys, and rewrites the fence if asked to.
     Leave { keys: Vec<Key>, fence: bool },
 }
@@ -202,7 +208,8 @@ pub(crate) enum Op {
 /// How a place enters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum EnterMode {
-    Blind,
+    /// It only creates its key, because it has to wait for another place of the session in any case.
+    WithoutList,
     /// It also lists up to so many keys, in key order.
     Listing(usize),
     /// Only if no key that it would wait for is newer than this revision. Otherwise it lists.

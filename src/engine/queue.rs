@@ -10,16 +10,20 @@ mod leave;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::mem::{replace, take};
 use std::sync::Arc;
 
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
-use super::rule::{Lane, Rule};
+use super::rule::{Lane, PerLane, Rule};
 use crate::error::Loss;
 use crate::name::{Key, KeyNumbers, Name, Revision};
 
 /// How often a try is repeated if the queue changes meanwhile.
 const TRIES: u8 = 3;
+
+/// A read without an answer is sent again after so many [sweeps](super::messages::SWEEP): after 0.3, 0.6, 1.2 and 2.4 s.
+const SWEEPS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
 
 /// What all queues of an engine share.
 pub(super) struct Context {
@@ -39,7 +43,7 @@ pub(super) struct Queue {
     /// It is among those that wait for a turn.
     pub(super) is_stalled: bool,
     /// The prefix of the session's keys in each lane.
-    own: [Key; 2],
+    own: PerLane<Key>,
     /// Boxed, because half of each node stays empty if the keys come in their order.
     places: BTreeMap<PlaceId, Box<Place>>,
     owners: HashMap<Key, PlaceId>,
@@ -76,7 +80,7 @@ struct Place {
     has_request: bool,
     failures: u32,
     /// It has asked which kind of lock came first.
-    is_vetted: bool,
+    has_checked_kind: bool,
     /// Its key may exist.
     may_exist: bool,
     /// A request that creates its key may still be on its way.
@@ -114,18 +118,20 @@ struct Facts {
     length: usize,
     /// An exclusive place has held, and the queue was long whenever a place entered since. So it has kept its kind.
     is_familiar: bool,
-    /// The keys that the line lacks are known to be gone at this revision.
-    as_of: Revision,
+    /// All keys that the line lacks were gone at this revision. So the room that the line shows existed by then.
+    others_gone_at: Revision,
     /// A key that may be on the session's lease was gone at this revision. The lease may have ended then.
-    alarm: Revision,
-    /// Like `as_of` and `alarm`, for keys that were handed over. They concern only candidates.
-    given: Revision,
-    /// The lease had a key at this revision.
-    alive: Revision,
-    /// By a receipt, all places up to this create revision have ended.
-    released: Revision,
-    /// A receipt has no revision that `as_of` could show. It stands here until a later request than this has listed.
-    new_receipt: Option<RequestId>,
+    lease_doubted_at: Revision,
+    /// A key of the session whose holder had handed over was gone at this revision. Only candidates wait for such keys.
+    /// For them this counts like both of the revisions above.
+    handed_over_gone_at: Revision,
+    /// The session's lease had a key at this revision, so it had not ended.
+    lease_alive_at: Revision,
+    /// A receipt has proved that all places up to this create revision have ended.
+    released_until: Revision,
+    /// The last request that was sent before a receipt came. A receipt has no revision, so only the list of a later
+    /// request is certainly newer. That list clears this.
+    unlisted_receipt: Option<RequestId>,
     /// What has last made room, for the metrics.
     cause: Option<Cause>,
 }
@@ -145,14 +151,28 @@ struct Waits {
     watches: BTreeMap<Key, Option<Revision>>,
     /// The key whose owner was asked for its receipt.
     asked: Option<(Key, Revision)>,
-    /// The read on its way, and how many sweeps it has seen.
-    read: Option<(RequestId, u32)>,
+    read: Option<PendingRead>,
     /// Lists in a row that have left the question open.
     open_lists: u32,
-    /// The places that have entered since the last sweep, and in the two intervals before.
-    young: [Vec<PlaceId>; 3],
+    young: Young,
     /// For each lane: own keys that are not young may have been deleted unnoticed after this revision.
-    unwatched: [Option<Revision>; 2],
+    unwatched: PerLane<Option<Revision>>,
+}
+
+/// The read that is on its way for all waiters.
+#[derive(Clone, Copy)]
+struct PendingRead {
+    request: RequestId,
+    /// How many sweeps have passed since it was sent.
+    sweeps: u32,
+}
+
+/// The places whose keys need no watch yet. A place is young until the third sweep after it entered: for 100 to 150 ms.
+#[derive(Default)]
+struct Young {
+    before_first_sweep: Vec<PlaceId>,
+    after_one_sweep: Vec<PlaceId>,
+    after_two_sweeps: Vec<PlaceId>,
 }
 
 /// The keys that have to be deleted.
@@ -184,17 +204,42 @@ impl Context {
         self.last_id
     }
 
-    fn tell(&mut self, place: PlaceId, news: PlaceEvent) {
-        self.outputs.push(Output::Tell(place, news));
+    fn tell(&mut self, place: PlaceId, event: PlaceEvent) {
+        self.outputs.push(Output::Tell(place, event));
+    }
+}
+
+impl Young {
+    fn is_empty(&self) -> bool {
+        self.before_first_sweep.is_empty() && self.after_one_sweep.is_empty() && self.after_two_sweeps.is_empty()
+    }
+
+    /// Counts a sweep, and returns the places that are not young any more.
+    fn sweep(&mut self) -> Vec<PlaceId> {
+        let old = take(&mut self.after_two_sweeps);
+        self.after_two_sweeps = take(&mut self.after_one_sweep);
+        self.after_one_sweep = take(&mut self.before_first_sweep);
+        old
     }
 }
 
 impl Queue {
     pub(super) fn new(name: Arc<Name>, config: &EngineConfig) -> Self {
-        let (prefix, own) =
-            (name.prefix().as_bytes().into(), Lane::BOTH.map(|lane| name.own(lane.prefix(), config.lease)));
-        let (is_stalled, places, owners, requests, due, line, facts, waits, exits) = Default::default();
-        Self { name, prefix, is_stalled, own, places, owners, requests, due, line, facts, waits, exits }
+        let own = |lane: Lane| name.own(lane.prefix(), config.lease);
+        Self {
+            prefix: name.prefix().as_bytes().into(),
+            own: PerLane { plain: own(Lane::Plain), readers: own(Lane::Readers) },
+            name,
+            is_stalled: false,
+            places: BTreeMap::new(),
+            owners: HashMap::new(),
+            requests: BTreeMap::new(),
+            due: VecDeque::new(),
+            line: Line::default(),
+            facts: Facts::default(),
+            waits: Waits::default(),
+            exits: Exits::default(),
+        }
     }
 
     /// Draws the conclusions from all that is known.
@@ -226,7 +271,7 @@ impl Queue {
         let Some(place) = self.places.get(&id) else { return };
         let is_its_own = |request: &Request| match &request.op {
             Op::Leave { keys, .. } => keys.contains(&place.key),
-            Op::List { .. } | Op::Check(_) => false,
+            Op::List { .. } | Op::ListOwn(_) => false,
             _ => request.place == id,
         };
         if let Some((&request, _)) = self.requests.iter().find(|(_, sent)| is_its_own(&sent.request)) {
@@ -235,11 +280,16 @@ impl Queue {
     }
 
     pub(super) fn pass_turn(&mut self, context: &mut Context, id: RequestId) {
-        context.turns += usize::from(self.requests.get_mut(&id).is_some_and(|sent| std::mem::take(&mut sent.has_turn)));
+        if let Some(sent) = self.requests.get_mut(&id)
+            && sent.has_turn
+        {
+            sent.has_turn = false;
+            context.turns += 1;
+        }
     }
 
     pub(super) fn needs_sweep(&self) -> bool {
-        let has_young = self.waits.young.iter().any(|young| !young.is_empty());
+        let has_young = !self.waits.young.is_empty();
         self.is_idle() || has_young || self.waits.read.is_some() || !self.exits.batches.is_empty()
     }
 
@@ -247,15 +297,17 @@ impl Queue {
         self.age_places();
         self.due.shrink_to_fit();
         self.exits.batches.clear();
+        let Some(read) = &mut self.waits.read else { return };
+        read.sweeps += 1;
         // All waiters depend on this read, and the member that was asked may hang.
-        self.waits.read = self.waits.read.map(|(read, sweeps)| (read, sweeps + 1));
-        if let Some((read, 6 | 12 | 24 | 48)) = self.waits.read {
-            self.copy(context, read);
+        if SWEEPS_UNTIL_COPY.contains(&read.sweeps) {
+            let request = read.request;
+            self.copy(context, request);
         }
     }
 
     fn copy(&mut self, context: &mut Context, id: RequestId) {
-        let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("it is on its way");
+        let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("it is on its mode");
         *copies += 1;
         let mut copy = Request::clone(request);
         copy.fence = context.fence;
@@ -265,9 +317,11 @@ impl Queue {
 
     /// Ends a request. Later replies to its copies count for nothing.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
-        let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("it is on its way");
+        let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("it is on its mode");
         let is_deletion = matches!(request.op, Op::Leave { .. });
-        context.turns += usize::from(has_turn);
+        if has_turn {
+            context.turns += 1;
+        }
         match (&reply, self.places.get_mut(&request.place)) {
             (Reply::Failed(_), Some(place)) => place.failures += 1,
             // After a deletion, a place may still wait for space for the fence.
@@ -283,7 +337,7 @@ impl Queue {
             Op::Enter { .. } | Op::Peek { .. } | Op::Fence | Op::CheckKind => {
                 self.step_answered(context, &request, reply)
             }
-            Op::List { .. } | Op::Check(_) => self.read_answered(context, &request, reply),
+            Op::List { .. } | Op::ListOwn(_) => self.read_answered(context, &request, reply),
             Op::Leave { .. } => self.deletion_answered(context, &request, reply),
         }
     }
@@ -292,7 +346,11 @@ impl Queue {
     fn may_come_late(&mut self, request: &Request) {
         match &request.op {
             Op::Enter { .. } => self.place(request.place).may_reappear = true,
-            Op::Leave { keys, .. } => keys.iter().for_each(|key| self.place(self.owners[key]).may_vanish = true),
+            Op::Leave { keys, .. } => {
+                for key in keys {
+                    self.place(self.owners[key]).may_vanish = true;
+                }
+            }
             _ => {}
         }
     }
@@ -300,10 +358,21 @@ impl Queue {
     fn send(&mut self, context: &mut Context, place: PlaceId, op: Op) -> RequestId {
         // A deletion needs no turn, because it lets others go on.
         let has_turn = !matches!(op, Op::Leave { .. });
-        context.turns -= usize::from(has_turn);
+        if has_turn {
+            context.turns -= 1;
+        }
         let Place { rule, failures, .. } = *self.places[&place];
-        let (id, config, name) = (context.next_id(), context.config.clone(), self.name.clone());
-        let request = Arc::new(Request { id, config, name, place, rule, failures, fence: context.fence, op });
+        let id = context.next_id();
+        let request = Arc::new(Request {
+            id,
+            config: context.config.clone(),
+            name: self.name.clone(),
+            place,
+            rule,
+            failures,
+            fence: context.fence,
+            op,
+        });
         self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_turn });
         context.outputs.push(Output::Send(request));
         id
@@ -320,7 +389,8 @@ impl Queue {
 
     /// Moves a place to a later stage.
     fn advance(&mut self, id: PlaceId, stage: Stage) {
-        if let Stage::Waits(created) = std::mem::replace(&mut self.place(id).stage, stage) {
+        let before = replace(&mut self.place(id).stage, stage);
+        if let Stage::Waits(created) = before {
             self.waits.places.remove(&(created, id));
         }
         if let Stage::Waits(created) = stage {

@@ -3,6 +3,7 @@
 //! > A place holds when the weights of all older keys that it waits for, and its own, come to `permits` at most.
 
 use std::num::NonZeroU32;
+use std::ops::{Index, IndexMut};
 
 use crate::error::Error;
 use crate::kind::Kind;
@@ -24,6 +25,13 @@ pub(crate) enum Lane {
     Readers,
 }
 
+/// One value for each [`Lane`].
+#[derive(Default)]
+pub(crate) struct PerLane<T> {
+    pub(crate) plain: T,
+    pub(crate) readers: T,
+}
+
 /// What the value of a key says about its rule. Candidates and other clients say nothing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stated {
@@ -43,6 +51,32 @@ impl Lane {
     /// Returns what follows the prefix of the queue.
     pub(crate) fn prefix(self) -> &'static str {
         if self == Self::Readers { "r-" } else { "" }
+    }
+}
+
+impl<T: PartialEq> PerLane<T> {
+    pub(crate) fn contains(&self, value: &T) -> bool {
+        self.plain == *value || self.readers == *value
+    }
+}
+
+impl<T> Index<Lane> for PerLane<T> {
+    type Output = T;
+
+    fn index(&self, lane: Lane) -> &T {
+        match lane {
+            Lane::Plain => &self.plain,
+            Lane::Readers => &self.readers,
+        }
+    }
+}
+
+impl<T> IndexMut<Lane> for PerLane<T> {
+    fn index_mut(&mut self, lane: Lane) -> &mut T {
+        match lane {
+            Lane::Plain => &mut self.plain,
+            Lane::Readers => &mut self.readers,
+        }
     }
 }
 

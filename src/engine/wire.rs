@@ -32,7 +32,7 @@ impl Request {
         let get = |options| Call::Get(self.name.prefix().into(), options);
         let rewrite = || self.put(self.config.fence_key.as_bytes(), self.config.fence_value.as_bytes());
         match &self.op {
-            Op::Enter { key, value, way } => Call::Txn(self.enter(key, value, *way)),
+            Op::Enter { key, value, mode } => Call::Txn(self.enter(key, value, *mode)),
             Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
             Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
             Op::CheckKind => get(GetOptions::new().with_prefix()),
@@ -40,7 +40,7 @@ impl Request {
                 .range(*limit)
                 .with_max_create_revision(*until)
                 .with_sort(SortTarget::Create, SortOrder::Descend)),
-            Op::Check(lane) => {
+            Op::ListOwn(lane) => {
                 let own = self.name.own(lane.prefix(), self.config.lease);
                 Call::Get(own.to_vec(), GetOptions::new().with_prefix().with_keys_only())
             }
@@ -63,7 +63,9 @@ impl Request {
             }
             Response::Txn(txn) => txn,
         };
-        let (at, mut ranges, mut existed) = (revision(txn.header())?, Vec::new(), Vec::new());
+        let at = revision(txn.header())?;
+        let mut ranges = Vec::new();
+        let mut existed = Vec::new();
         for response in txn.op_responses() {
             match response {
                 TxnOpResponse::Get(get) => ranges.push(get),
@@ -74,6 +76,7 @@ impl Request {
         let listing = |index: usize| ranges.get(index).map(|range| self.listing(range, at));
         Some(match &self.op {
             Op::Enter { .. } if txn.succeeded() => Reply::Entered { created: at, at, listing: listing(0) },
+            // The other branch of `enter` reads the own key, the fence key, and perhaps a list.
             Op::Enter { .. } => match (ranges.first()?.kvs(), ranges.get(1)?.kvs()) {
                 ([own], _) => Reply::Entered { created: own.create_revision(), at, listing: listing(2) },
                 (_, [found]) if found.mod_revision() == self.fence => Reply::Listed(listing(2)?),
@@ -84,21 +87,25 @@ impl Request {
         })
     }
 
-    fn enter(&self, key: &Key, value: &[u8], way: EnterMode) -> Txn {
-        let (prefix, fence_key) = (self.name.prefix(), self.config.fence_key.as_bytes());
+    fn enter(&self, key: &Key, value: &[u8], mode: EnterMode) -> Txn {
+        let prefix = self.name.prefix();
+        let fence_key = self.config.fence_key.as_bytes();
         let list = |limit| TxnOp::get(prefix, Some(self.range(limit)));
         let find = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
         let mut conditions = vec![
             Compare::mod_revision(fence_key, CompareOp::Equal, self.fence),
             Compare::create_revision(key.to_vec(), CompareOp::Equal, 0),
         ];
-        let (mut then, mut otherwise) = (Vec::with_capacity(2), vec![find(key), find(fence_key)]);
-        match way {
-            EnterMode::Blind => {}
+        let mut then = Vec::with_capacity(2);
+        let mut otherwise = vec![find(key), find(fence_key)];
+        match mode {
+            EnterMode::WithoutList => {}
             EnterMode::Listing(limit) => {
                 then.push(list(limit));
                 // A try is decided by this reply, also if an earlier request has created its key.
-                otherwise.extend((limit == ALL).then(|| list(limit)));
+                if limit == ALL {
+                    otherwise.push(list(limit));
+                }
             }
             EnterMode::IfNoneAfter(known) => {
                 conditions.push(Compare::create_revision(prefix, CompareOp::Less, known + 1).with_range(self.end()));

@@ -25,15 +25,12 @@ use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::messages::{
-    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, Request, WaitMode, Wish,
+    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, Request, SWEEP, WaitMode, Wish,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
 use crate::name::Key;
 use crate::printable::printable;
-
-/// The engine watches a key from the third sweep on, so after 100 to 150 ms.
-const SWEEP: Duration = Duration::from_millis(50);
 
 /// A request without an answer for so long may be lost. A new call then sends its own.
 const SLOW: Duration = Duration::from_millis(200);
@@ -155,7 +152,9 @@ impl Core {
     }
 
     fn settle(self: &Arc<Self>, places: &mut Places, deferred: &mut Deferred) {
-        places.lease.learn_fence(places.engine.fence(places.lease.fence()));
+        // The engine and the writers of own keys both rewrite the fence. Each side learns what the other knows.
+        places.engine.learn_fence(places.lease.fence());
+        places.lease.learn_fence(places.engine.fence());
         // A watch that is still open begins at once, and that is news again.
         while let outputs = places.engine.settle()
             && !outputs.is_empty()
@@ -180,14 +179,14 @@ impl Core {
                 places.questions.insert(key, question);
             }
             Output::Unask(key) => drop(places.questions.remove(&key)),
-            Output::Tell(id, news) => {
+            Output::Tell(id, event) => {
                 let Some(place) = places.views.get(&id).cloned() else { return };
-                match news {
+                match event {
                     PlaceEvent::Ended(End::KeyGone) => self.doubt_lease(),
                     PlaceEvent::Forgotten => drop(places.views.remove(&id)),
                     _ => {}
                 }
-                place.status().hear(news);
+                place.status().hear(event);
                 if deferred.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &place)) {
                     deferred.woken.push(place);
                 }

@@ -23,7 +23,8 @@ impl Queue {
         &Wish { rule, mode, .. }: &Wish,
         fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision),
     ) -> (PlaceId, Key) {
-        let (id, number) = (context.next_id(), context.numbers.take());
+        let id = context.next_id();
+        let number = context.numbers.take();
         let key = self.name.key(rule.lane().prefix(), context.config.lease, number);
         let (value, taken_at) = fill(&key);
         context.numbers.date(number, taken_at);
@@ -43,7 +44,7 @@ impl Queue {
             tries,
             has_request: false,
             failures: 0,
-            is_vetted: false,
+            has_checked_kind: false,
             may_exist: false,
             may_reappear: false,
             may_vanish: false,
@@ -59,13 +60,13 @@ impl Queue {
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
-            let enter = |way| Op::Enter { key: place.key.clone(), value: place.value.clone(), way };
+            let enter = |mode| Op::Enter { key: place.key.clone(), value: place.value.clone(), mode };
             let limit = context.config.limits.list.max(place.rule.permits as usize);
             let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
             let op = match place.step {
                 Step::Enter if place.tries.is_some() => enter(EnterMode::Listing(ALL)),
                 // It has to wait for another place of the session in any case.
-                Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::Blind),
+                Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
                 Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
                 Step::Enter => enter(EnterMode::Listing(limit)),
@@ -80,7 +81,8 @@ impl Queue {
     }
 
     pub(super) fn step_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
-        let (id, place) = (request.place, self.place(request.place));
+        let id = request.place;
+        let place = self.place(id);
         place.has_request = false;
         place.may_exist |= matches!(reply, Reply::Entered { .. } | Reply::Failed(Failure::Full));
         if place.stage == Stage::Ended {
@@ -88,7 +90,7 @@ impl Queue {
         }
         match (reply, &request.op) {
             (Reply::Entered { created, at, listing }, _) => self.entered(context, request, created, at, listing),
-            (Reply::Listed(listing), Op::CheckKind) => self.vetted(context, id, &listing),
+            (Reply::Listed(listing), Op::CheckKind) => self.kind_checked(context, id, &listing),
             (Reply::Listed(listing), _) => self.peeked(context, id, &listing),
             (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
             (Reply::Fenced(Some(found)), _) if found < request.fence => {
@@ -117,11 +119,12 @@ impl Queue {
         let own =
             Listed { key: key.clone(), created, lease: context.config.lease, stated: Some(rule.stated()), seal: None };
         let ahead = listing.as_ref().map_or(self.line.len().max(self.facts.length), |listing| listing.length);
-        if !self.saw(context, own, at) {
+        let exists = self.saw(context, own, at);
+        if !exists {
             return self.end(context, id, End::KeyGone);
         }
         context.tell(id, PlaceEvent::Entered { created, ahead: tries.is_none().then_some(ahead) });
-        self.waits.young[0].push(id);
+        self.waits.young.before_first_sweep.push(id);
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
         if matches!(step, Step::Try(_)) || listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
@@ -130,7 +133,8 @@ impl Queue {
             self.end(context, id, End::NotFree);
         } else {
             self.advance(id, Stage::Waits(created));
-            if !self.vet(id, listing.as_ref().map_or(&[], |listing| &listing.keys)) {
+            let is_checking = self.check_kind(id, listing.as_ref().map_or(&[], |listing| &listing.keys));
+            if !is_checking {
                 self.resume(context, id);
             }
         }
@@ -145,7 +149,8 @@ impl Queue {
 
     /// Decides on a try, from the keys that it would have to wait for.
     fn peeked(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
-        if self.vet(id, &listing.keys) {
+        let is_checking = self.check_kind(id, &listing.keys);
+        if is_checking {
             return;
         }
         if !self.has_room(id, listing, Revision::MAX) {
@@ -170,18 +175,18 @@ impl Queue {
     }
 
     /// Asks once which kind of lock came first, if a place meets another kind. Returns whether it asks.
-    pub(super) fn vet(&mut self, id: PlaceId, met: &[Listed]) -> bool {
+    pub(super) fn check_kind(&mut self, id: PlaceId, met: &[Listed]) -> bool {
         let place = self.place(id);
-        let asks = !place.is_vetted && met.iter().any(|listed| place.rule.mismatch(listed.stated).is_some());
+        let asks = !place.has_checked_kind && met.iter().any(|listed| place.rule.mismatch(listed.stated).is_some());
         if asks {
-            place.is_vetted = true;
+            place.has_checked_kind = true;
             self.waits.untold.retain(|other| *other != id);
             self.take_step(id, Step::CheckKind);
         }
         asks
     }
 
-    fn vetted(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
+    fn kind_checked(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
         let Place { rule, stage, .. } = *self.places[&id];
         let oldest = listing.keys.iter().filter(|listed| listed.stated.is_some()).min_by_key(|listed| listed.created);
         match oldest.and_then(|oldest| rule.mismatch(oldest.stated)) {

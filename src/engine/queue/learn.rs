@@ -5,8 +5,9 @@
 //! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
 
 use super::{Context, Facts, Place, Queue, Stage, Step, TRIES};
-use crate::engine::line::{Absence, Span};
+use crate::engine::line::{Absence, Span, UNSEEN};
 use crate::engine::messages::{Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request};
+use crate::engine::rule::PerLane;
 use crate::error::{Error, Loss, code};
 use crate::name::{Key, Revision};
 
@@ -21,19 +22,21 @@ impl Queue {
                 self.waits.open_lists += 1;
                 self.learn(context, request, listing, span);
             }
-            (Reply::Listed(Listing { at, keys, .. }), &Op::Check(lane)) => {
+            (Reply::Listed(Listing { at, keys, .. }), &Op::ListOwn(lane)) => {
                 for listed in keys {
                     // This list has no values.
                     let Some(id) = self.owners.get(&listed.key) else { continue };
-                    let (lease, stated) = (context.config.lease, Some(self.places[id].rule.stated()));
-                    self.saw(context, Listed { lease, stated, ..listed }, at);
+                    let stated = Some(self.places[id].rule.stated());
+                    self.saw(context, Listed { lease: context.config.lease, stated, ..listed }, at);
                 }
                 for (key, created) in self.line.unseen(lane, Span { since: 0, until: at }, at) {
                     if self.owners.contains_key(&key) {
                         self.gone(context, &key, Absence { until: created, at });
                     }
                 }
-                self.waits.unwatched[lane as usize].iter_mut().for_each(|since| *since = at);
+                if let Some(since) = &mut self.waits.unwatched[lane] {
+                    *since = at;
+                }
                 self.listed_at(request, at);
             }
             (Reply::Failed(Failure::Never), _) => match self.first() {
@@ -62,8 +65,11 @@ impl Queue {
     }
 
     fn listed_at(&mut self, request: &Request, at: Revision) {
-        self.facts.new_receipt.take_if(|last_sent| *last_sent < request.id);
-        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some(Cause::List));
+        if self.facts.unlisted_receipt.is_some_and(|last_sent| last_sent < request.id) {
+            self.facts.unlisted_receipt = None;
+        }
+        self.facts.others_gone_at = self.facts.others_gone_at.max(at);
+        self.facts.cause = Some(Cause::List);
     }
 
     /// Notes that a key existed at a revision. Returns `false` if it is known to be gone.
@@ -74,26 +80,33 @@ impl Queue {
         }
         if let Some(&id) = self.owners.get(key) {
             let Place { taken_at, stage, .. } = *self.places[&id];
-            let doubted = self.line.created(key).filter(|_| self.line.seen(key) == 0);
+            let doubted = self.line.created(key).filter(|_| self.line.seen(key) == UNSEEN);
             // An earlier key of this name has outlived its deletion. In an older reply, it is a key like any other.
             if (listed.created..=at).contains(&taken_at) || Some(listed.created) < doubted {
                 context.outputs.push(Output::EndLease(Loss::Rewound));
                 return false;
             }
-            self.facts.alive = self.facts.alive.max(at);
+            self.facts.lease_alive_at = self.facts.lease_alive_at.max(at);
             if stage == Stage::Holds && doubted.is_some() {
                 context.tell(id, PlaceEvent::Granted(None));
             }
         }
         let lease = listed.lease;
-        self.line.saw(listed, at).map_err(|at| self.made_room(context, lease, at)).is_ok()
+        match self.line.saw(listed, at) {
+            Ok(()) => true,
+            Err(gone_at) => {
+                self.made_room(context, lease, gone_at);
+                false
+            }
+        }
     }
 
     /// A key with this lease was gone at this revision.
     fn made_room(&mut self, context: &Context, lease: i64, at: Revision) {
-        (self.facts.as_of, self.facts.cause) = (self.facts.as_of.max(at), Some(Cause::Event));
+        self.facts.others_gone_at = self.facts.others_gone_at.max(at);
+        self.facts.cause = Some(Cause::Event);
         if [0, context.config.lease].contains(&lease) {
-            self.facts.alarm = self.facts.alarm.max(at);
+            self.facts.lease_doubted_at = self.facts.lease_doubted_at.max(at);
         }
     }
 
@@ -101,10 +114,11 @@ impl Queue {
         if let Some(&last_sent) = self.requests.keys().next_back() {
             self.line.remember(key, absence, last_sent);
         }
-        let was_given = self.line.is_given(key);
+        let was_handed_over = self.line.is_handed_over(key);
         let Some(listed) = self.line.remove(key, absence.until) else { return };
-        if was_given {
-            return self.facts.given = self.facts.given.max(absence.at);
+        if was_handed_over {
+            self.facts.handed_over_gone_at = self.facts.handed_over_gone_at.max(absence.at);
+            return;
         }
         self.made_room(context, listed.lease, absence.at);
         if let Some(&id) = self.owners.get(key)
@@ -119,9 +133,9 @@ impl Queue {
 
     pub(in crate::engine) fn receipt(&mut self, context: &Context, key: &Key, created: Revision) {
         if self.line.created(key) == Some(created) {
-            let released = self.facts.released.max(created);
-            self.facts =
-                Facts { released, new_receipt: Some(context.last_id), cause: Some(Cause::Receipt), ..self.facts };
+            self.facts.released_until = self.facts.released_until.max(created);
+            self.facts.unlisted_receipt = Some(context.last_id);
+            self.facts.cause = Some(Cause::Receipt);
         }
     }
 
@@ -133,20 +147,20 @@ impl Queue {
 
     /// Nobody can wait without a watch.
     pub(in crate::engine) fn denied(&mut self, context: &mut Context, key: &Key, reason: &str) {
-        if self.waits.watches.remove(key).is_some() {
-            while let Some((_, id)) = self.first() {
-                context.tell(id, PlaceEvent::Error(Error::told(code::PERMISSION_DENIED, reason)));
-                self.end(context, id, End::Refused);
-            }
-            self.trust_lease(context);
+        let Some(_watch) = self.waits.watches.remove(key) else { return };
+        while let Some((_, id)) = self.first() {
+            context.tell(id, PlaceEvent::Error(Error::told(code::PERMISSION_DENIED, reason)));
+            self.end(context, id, End::Refused);
         }
+        self.trust_lease(context);
     }
 
     /// The session may not read its keys. Holds go on, and learn of their end only from the lease.
     fn trust_lease(&mut self, context: &mut Context) {
-        self.waits.unwatched = [None; 2];
-        let holders = self.places.iter().filter(|(_, place)| place.stage == Stage::Holds);
-        holders.for_each(|(id, _)| context.tell(*id, PlaceEvent::Granted(None)));
+        self.waits.unwatched = PerLane::default();
+        for (id, _) in self.places.iter().filter(|(_, place)| place.stage == Stage::Holds) {
+            context.tell(*id, PlaceEvent::Granted(None));
+        }
     }
 
     pub(in crate::engine) fn interrupted(&mut self, context: &mut Context) {
@@ -155,13 +169,18 @@ impl Queue {
         }
         self.line.forget(|key| self.owners.contains_key(key));
         self.facts = Facts::default();
-        self.waits.watches.values_mut().for_each(|from| *from = None);
+        for from in self.waits.watches.values_mut() {
+            *from = None;
+        }
         self.ask(context, None);
         for (id, place) in &mut self.places {
             match (place.stage, place.tries) {
                 // The room that a try has seen is no condition that it can rely on any more.
-                (Stage::Enters, Some(..TRIES)) => (place.tries, place.step) = (Some(0), Step::Enter),
-                (Stage::Waits(_) | Stage::Holds, _) => self.waits.unwatched[place.rule.lane() as usize] = Some(0),
+                (Stage::Enters, Some(..TRIES)) => {
+                    place.tries = Some(0);
+                    place.step = Step::Enter;
+                }
+                (Stage::Waits(_) | Stage::Holds, _) => self.waits.unwatched[place.rule.lane()] = Some(UNSEEN),
                 _ => {}
             }
             if place.stage == Stage::Holds {

@@ -22,7 +22,7 @@ impl Queue {
     pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_over: HandOver) {
         let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { return };
         if place.stage == Stage::Holds && hand_over == HandOver::AtOnce && place.rule.hands_over() {
-            self.line.give(&place.key);
+            self.line.hand_over(&place.key);
             self.facts.cause = Some(Cause::Memory);
             if place.rule.gives_receipts() {
                 context.tell(id, PlaceEvent::HandedOver);
@@ -61,25 +61,16 @@ impl Queue {
             };
             let keys: Vec<_> = keys.drain(..size.min(keys.len())).collect();
             let request = self.send(context, self.owners[&keys[0]], Op::Leave { keys, fence });
-            self.exits.batches.extend((!fence).then_some(request));
+            if !fence {
+                self.exits.batches.push(request);
+            }
         }
     }
 
     pub(super) fn deletion_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
         self.exits.batches.retain(|batch| *batch != request.id);
-        let Reply::Written { at, existed } = reply else {
-            if matches!(reply, Reply::Failed(Failure::Never)) && keys.len() > 1 {
-                self.exits.refused = Some(keys.len());
-            }
-            let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
-            if fence && is_refused {
-                // More than one request will delete these keys.
-                self.may_come_late(request);
-            }
-            let again = if fence && !is_refused { &mut self.exits.fenced } else { &mut self.exits.plain };
-            return keys.iter().rev().for_each(|key| again.push_front(key.clone()));
-        };
+        let Reply::Written { at, existed } = reply else { return self.delete_again(request, &reply) };
         if fence && fence_proves_rewind(request.fence, at) {
             return context.outputs.push(Output::EndLease(Loss::Rewound));
         }
@@ -90,16 +81,33 @@ impl Queue {
             let id = self.owners[key];
             let Place { may_reappear, may_vanish, .. } = *self.places[&id];
             if existed {
-                self.facts.alive = self.facts.alive.max(at);
+                self.facts.lease_alive_at = self.facts.lease_alive_at.max(at);
             }
             self.gone(context, key, Absence { until: at, at });
-            context
-                .tell(id, PlaceEvent::Left(if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey }));
+            let deletion = if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey };
+            context.tell(id, PlaceEvent::Left(deletion));
             if may_reappear && !fence {
                 self.exits.fenced.push_back(key.clone());
             } else {
                 self.forget(context, id);
             }
+        }
+    }
+
+    /// Puts the keys of a deletion that has failed back, in front of the others.
+    fn delete_again(&mut self, request: &Request, reply: &Reply) {
+        let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
+        if matches!(reply, Reply::Failed(Failure::Never)) && keys.len() > 1 {
+            self.exits.refused = Some(keys.len());
+        }
+        let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
+        if fence && is_refused {
+            // More than one request will delete these keys.
+            self.may_come_late(request);
+        }
+        let again = if fence && !is_refused { &mut self.exits.fenced } else { &mut self.exits.plain };
+        for key in keys.iter().rev() {
+            again.push_front(key.clone());
         }
     }
 
@@ -109,9 +117,9 @@ impl Queue {
             *self.places.remove(&id).expect("a place is forgotten once");
         self.owners.remove(&key);
         if may_vanish || may_reappear {
-            context.numbers.retire(number)
+            context.numbers.retire(number);
         } else {
-            context.numbers.give_back(number)
+            context.numbers.give_back(number);
         }
         context.tell(id, PlaceEvent::Forgotten);
     }

@@ -10,10 +10,10 @@
 use std::collections::btree_map::Entry;
 use std::mem::take;
 
-use super::{Context, Place, Queue, Stage};
-use crate::engine::line::Span;
+use super::{Context, PendingRead, Place, Queue, Stage};
+use crate::engine::line::{Span, UNSEEN};
 use crate::engine::messages::{ALL, Listed, Op, Output, PlaceEvent, PlaceId};
-use crate::engine::rule::{Lane, Rule};
+use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::name::{Key, Revision};
 
 /// What the line says about a place that waits.
@@ -38,38 +38,49 @@ enum Cover {
 }
 
 impl Queue {
-    /// Lets all hold who can, and sees to it that the next one hears when it can.
+    /// Lets all hold who can, the oldest first. Then sees to it that the first one who cannot hears when it can.
     pub(super) fn serve_waiters(&mut self, context: &mut Context) {
-        while let Some((created, id)) = self.first() {
-            let rule = self.places[&id].rule;
-            match self.outlook(created, rule) {
-                Outlook::Free if self.surely_exists(id) => {
-                    self.advance(id, Stage::Holds);
-                    if rule.is_exclusive() {
-                        // A place that has entered right after it needs no list.
-                        self.line.extend(created);
-                        self.facts.is_familiar = rule.hands_over();
-                    }
-                    self.waits.open_lists = 0;
-                    context.tell(id, PlaceEvent::Granted(self.facts.cause));
-                    continue;
-                }
-                // The reply to a deletion will show that the lease lives, for less than a list of all own keys.
-                Outlook::Free if self.own_cover(id) == Cover::Whole && !self.exits.batches.is_empty() => {}
-                Outlook::Free => self.read(context, id, Op::Check(rule.lane())),
-                Outlook::Blocked { by, is_enough } => self.follow(context, (created, id), &by, is_enough),
-                // One list serves all places that wait by now.
-                Outlook::Unknown if self.waits.places.len() > 1 && self.line.complete_for(rule).until < created - 1 => {
-                    self.read(context, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
-                }
-                Outlook::Unknown => self.list(context, (created, id)),
+        while let Some(first @ (created, id)) = self.first() {
+            match self.outlook(created, self.places[&id].rule) {
+                Outlook::Free if self.surely_exists(id) => self.grant(context, first),
+                outlook => return self.keep_waiting(context, first, outlook),
             }
-            return self.watch_lane(context, rule.lane(), None);
         }
+        // Nobody waits any more.
         self.waits.untold.clear();
         self.waits.open_lists = 0;
         self.watch_only(context, &[]);
         self.ask(context, None);
+    }
+
+    fn grant(&mut self, context: &mut Context, (created, id): (Revision, PlaceId)) {
+        let rule = self.places[&id].rule;
+        self.advance(id, Stage::Holds);
+        if rule.is_exclusive() {
+            // A place that has entered right after it needs no list.
+            self.line.extend(created);
+            self.facts.is_familiar = rule.hands_over();
+        }
+        self.waits.open_lists = 0;
+        context.tell(id, PlaceEvent::Granted(self.facts.cause));
+    }
+
+    /// Reads or watches whatever the first place still has to know before it can hold.
+    fn keep_waiting(&mut self, context: &mut Context, first @ (created, id): (Revision, PlaceId), outlook: Outlook) {
+        let rule = self.places[&id].rule;
+        match outlook {
+            // There is room, but its own key may be gone. The reply to a deletion will show that the lease lives, for less
+            // than a list of all own keys.
+            Outlook::Free if self.own_cover(id) == Cover::Whole && !self.exits.batches.is_empty() => {}
+            Outlook::Free => self.read(context, id, Op::ListOwn(rule.lane())),
+            Outlook::Blocked { by, is_enough } => self.follow(context, first, &by, is_enough),
+            // One list serves all places that wait by now.
+            Outlook::Unknown if self.waits.places.len() > 1 && self.line.complete_for(rule).until < created - 1 => {
+                self.read(context, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
+            }
+            Outlook::Unknown => self.list(context, first),
+        }
+        self.watch_lane(context, rule.lane(), None);
     }
 
     /// Adds up the weights of the keys before a place, the newest first.
@@ -78,11 +89,13 @@ impl Queue {
         if until < created - 1 {
             return Outlook::Unknown;
         }
-        let released =
-            Some(self.facts.released).filter(|released| rule.hands_over() && *released < created).unwrap_or(0);
+        // Keys that a receipt has released are in nobody's way, unless the place is a candidate.
+        let receipt_counts = rule.hands_over() && self.facts.released_until < created;
+        let released = if receipt_counts { self.facts.released_until } else { 0 };
         let has_all = since <= released;
         let mut ahead = self.line.ahead(rule, Span { since: since.max(released), until: created - 1 });
-        let (mut weight, mut by) = (0_u32, Vec::new());
+        let mut weight = 0_u32;
+        let mut by = Vec::new();
         while rule.has_room(weight) {
             let Some(next) = ahead.next() else { return if has_all { Outlook::Free } else { Outlook::Unknown } };
             weight = weight.saturating_add(rule.weigh(next.stated));
@@ -92,49 +105,69 @@ impl Queue {
         // would prove the same.
         let wants_spare = rule.is_exclusive() && (by[0].seal.is_none() || !rule.hands_over());
         let spare = ahead.next().filter(|_| wants_spare);
-        by.extend(spare.cloned());
+        if let Some(spare) = spare {
+            by.push(spare.clone());
+        }
         Outlook::Blocked { by, is_enough: has_all || !wants_spare || spare.is_some() }
     }
 
-    /// Returns whether the key of a place has outlived those before it: a reply has shown that, or a watch would have
-    /// told otherwise. Watches have no order among each other, so no watch proves that the lease has not just ended.
+    /// Returns whether the key of a place has outlived the keys before it. Two things must be true:
+    ///
+    /// 1. The lease was alive when the last key that may be on it was gone, or later. Watches have no order among each
+    ///    other, so no watch proves that the lease has not just ended.
+    /// 2. A reply has shown the key after the others were gone, or a watch would have told of its deletion.
+    ///
+    /// For example, the place entered at revision 11, and was not seen since. Then the key before it is deleted at 20:
+    ///
+    /// | that key was | the watch of the own keys | `lease_doubted_at` | outcome |
+    /// |---|---|---|---|
+    /// | on another lease | began at 11 | 0 | The place holds without a request. |
+    /// | on another lease | began at 15 | 0 | Its key may have been deleted at 13. A list of the own keys decides. |
+    /// | on the session's lease | began at 11 | 20 | Both keys may have ended with the lease at 20. A later reply decides. |
+    ///
+    /// In each row, `others_gone_at` is 20 and `lease_alive_at` is 11.
     fn surely_exists(&self, id: PlaceId) -> bool {
-        let (Place { key, rule, .. }, facts) = (&*self.places[&id], &self.facts);
-        let given = if rule.hands_over() { 0 } else { facts.given };
-        let was_shown = self.line.seen(key) >= facts.as_of.max(given) && facts.new_receipt.is_none();
-        facts.alive >= facts.alarm.max(given) && (was_shown || self.own_cover(id) == Cover::Whole)
+        let Place { key, rule, .. } = &*self.places[&id];
+        let facts = &self.facts;
+        let handed_over_gone_at = if rule.hands_over() { 0 } else { facts.handed_over_gone_at };
+        let lease_doubted_at = facts.lease_doubted_at.max(handed_over_gone_at);
+        let others_gone_at = facts.others_gone_at.max(handed_over_gone_at);
+
+        let lease_lives = facts.lease_alive_at >= lease_doubted_at;
+        let was_seen_since = self.line.seen(key) >= others_gone_at && facts.unlisted_receipt.is_none();
+        lease_lives && (was_seen_since || self.own_cover(id) == Cover::Whole)
     }
 
     /// Watches the keys that are in the way of the first place, and reads what the watches cannot tell.
-    fn follow(&mut self, context: &mut Context, first: (Revision, PlaceId), by: &[Listed], mut is_enough: bool) {
-        let (id, rule) = (first.1, self.places[&first.1].rule);
-        self.vet(id, by);
-        for id in take(&mut self.waits.untold).into_iter().filter(|id| self.places.contains_key(id)) {
-            context.tell(id, PlaceEvent::Behind);
-        }
-        if let Some(stray) = by.iter().find(|listed| listed.lease == 0)
-            && self.waits.stray.replace((id, stray.created)) != Some((id, stray.created))
-        {
-            context.tell(id, PlaceEvent::Stray(stray.key.clone(), stray.created));
-        }
+    fn follow(
+        &mut self,
+        context: &mut Context,
+        first @ (_, id): (Revision, PlaceId),
+        by: &[Listed],
+        mut is_enough: bool,
+    ) {
+        let rule = self.places[&id].rule;
+        self.check_kind(id, by);
+        self.tell_blocked(context, id, by);
         self.ask(context, by.first().filter(|newest| rule.hands_over() && newest.lease != context.config.lease));
         self.watch_only(context, by);
-        let is_new = self.waits.followed.replace(id) != Some(id);
+        let is_new = self.waits.followed != Some(id);
+        self.waits.followed = Some(id);
         let mut cover = Cover::Whole;
         for Listed { key, .. } in by.iter().filter(|listed| !self.owners.contains_key(&listed.key)) {
             if let Entry::Vacant(watch) = self.waits.watches.entry(key.clone()) {
                 // A newer key has gone, so this one has probably gone before.
-                if !is_new && self.line.seen(key) < self.facts.as_of {
+                if !is_new && self.line.seen(key) < self.facts.others_gone_at {
                     is_enough = false;
                     continue;
                 }
                 watch.insert(None);
-                let is_own = self.own.contains(key);
-                context.outputs.push(if is_own {
+                let output = if self.own.contains(key) {
                     Output::WatchOwn(key.clone(), None)
                 } else {
                     Output::Watch(key.clone())
-                });
+                };
+                context.outputs.push(output);
             }
             cover = cover.max(self.cover(key, self.line.seen(key)));
         }
@@ -145,8 +178,21 @@ impl Queue {
         // One read for all watches, when the last of them has begun.
         match (cover, self.own_cover(id)) {
             (Cover::Late, Cover::Whole | Cover::Late) => self.list(context, first),
-            (Cover::Whole, Cover::Late) => self.read(context, id, Op::Check(rule.lane())),
+            (Cover::Whole, Cover::Late) => self.read(context, id, Op::ListOwn(rule.lane())),
             _ => {}
+        }
+    }
+
+    /// Tells the new waiters that the lock is not free. Tells the first place once of a key that may have no lease.
+    fn tell_blocked(&mut self, context: &mut Context, first: PlaceId, by: &[Listed]) {
+        for id in take(&mut self.waits.untold).into_iter().filter(|id| self.places.contains_key(id)) {
+            context.tell(id, PlaceEvent::Behind);
+        }
+        if let Some(stray) = by.iter().find(|listed| listed.lease == 0)
+            && self.waits.stray != Some((first, stray.created))
+        {
+            self.waits.stray = Some((first, stray.created));
+            context.tell(first, PlaceEvent::Stray(stray.key.clone(), stray.created));
         }
     }
 
@@ -162,7 +208,8 @@ impl Queue {
 
     fn read(&mut self, context: &mut Context, id: PlaceId, op: Op) {
         if self.waits.read.is_none() && context.turns > 0 {
-            self.waits.read = Some((self.send(context, id, op), 0));
+            let request = self.send(context, id, op);
+            self.waits.read = Some(PendingRead { request, sweeps: 0 });
         }
     }
 
@@ -170,10 +217,16 @@ impl Queue {
     pub(super) fn ask(&mut self, context: &mut Context, newest: Option<&Listed>) {
         let wanted = newest.and_then(|newest| Some((&newest.key, newest.created, newest.seal.as_ref()?)));
         let asked = wanted.map(|(key, created, _)| (key.clone(), created));
-        if asked != self.waits.asked {
-            context.outputs.extend(std::mem::replace(&mut self.waits.asked, asked).map(|(key, _)| Output::Unask(key)));
-            context.outputs.extend(wanted.map(|(key, created, seal)| Output::Ask(key.clone(), created, seal.clone())));
+        if asked == self.waits.asked {
+            return;
         }
+        if let Some((key, _)) = &self.waits.asked {
+            context.outputs.push(Output::Unask(key.clone()));
+        }
+        if let Some((key, created, seal)) = wanted {
+            context.outputs.push(Output::Ask(key.clone(), created, seal.clone()));
+        }
+        self.waits.asked = asked;
     }
 
     /// Closes the watches of all other keys. Those of the session's own stay open while it has places.
@@ -182,7 +235,9 @@ impl Queue {
         wanted.sort_unstable();
         self.waits.watches.retain(|key, _| {
             let is_needed = wanted.binary_search(&key).is_ok() || self.own.contains(key) && !self.places.is_empty();
-            context.outputs.extend((!is_needed).then(|| Output::Unwatch(key.clone())));
+            if !is_needed {
+                context.outputs.push(Output::Unwatch(key.clone()));
+            }
             is_needed
         });
     }
@@ -190,12 +245,11 @@ impl Queue {
     // The session's own keys.
 
     pub(super) fn age_places(&mut self) {
-        self.waits.young.rotate_right(1);
-        for id in take(&mut self.waits.young[0]) {
+        for id in self.waits.young.sweep() {
             if let Some(Place { stage: Stage::Waits(_) | Stage::Holds, key, rule, .. }) =
                 self.places.get(&id).map(Box::as_ref)
             {
-                let since = self.waits.unwatched[rule.lane() as usize].get_or_insert(Revision::MAX);
+                let since = self.waits.unwatched[rule.lane()].get_or_insert(Revision::MAX);
                 *since = self.line.seen(key).min(*since);
             }
         }
@@ -204,22 +258,23 @@ impl Queue {
     /// Sees to it that every place that is not young hears if somebody deletes its key.
     pub(super) fn watch_own_keys(&mut self, context: &mut Context) {
         let Some(id) = self.first().map(|(_, id)| id).or(self.places.keys().next().copied()) else {
-            return self.waits.unwatched = [None; 2];
+            self.waits.unwatched = PerLane::default();
+            return;
         };
         for lane in Lane::BOTH {
-            let Some(since) = self.waits.unwatched[lane as usize] else { continue };
+            let Some(since) = self.waits.unwatched[lane] else { continue };
             // Nobody waits for this watch, so it may begin in the past.
-            self.watch_lane(context, lane, (since > 0).then_some(since));
-            match self.cover(&self.own[lane as usize], since) {
-                Cover::Whole => self.waits.unwatched[lane as usize] = None,
-                Cover::Late => self.read(context, id, Op::Check(lane)),
+            self.watch_lane(context, lane, (since != UNSEEN).then_some(since));
+            match self.cover(&self.own[lane], since) {
+                Cover::Whole => self.waits.unwatched[lane] = None,
+                Cover::Late => self.read(context, id, Op::ListOwn(lane)),
                 Cover::NotYet => {}
             }
         }
     }
 
     fn watch_lane(&mut self, context: &mut Context, lane: Lane, after: Option<Revision>) {
-        if let Entry::Vacant(watch) = self.waits.watches.entry(self.own[lane as usize].clone()) {
+        if let Entry::Vacant(watch) = self.waits.watches.entry(self.own[lane].clone()) {
             context.outputs.push(Output::WatchOwn(watch.key().clone(), after));
             watch.insert(None);
         }
@@ -227,7 +282,7 @@ impl Queue {
 
     fn own_cover(&self, id: PlaceId) -> Cover {
         let Place { key, rule, .. } = &*self.places[&id];
-        self.cover(&self.own[rule.lane() as usize], self.line.seen(key))
+        self.cover(&self.own[rule.lane()], self.line.seen(key))
     }
 
     fn cover(&self, watch: &Key, seen: Revision) -> Cover {

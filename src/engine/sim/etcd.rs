@@ -37,7 +37,11 @@ pub(super) fn grant(etcd: &mut Model, id: i64) {
 
 /// Writes keys without values, in one revision.
 pub(super) fn put(etcd: &mut Model, keys: &[String], lease: i64) {
-    etcd.write(|write| keys.iter().for_each(|key| drop(write.put(key.as_bytes(), [].into(), lease))));
+    etcd.write(|write| {
+        for key in keys {
+            write.put(key.as_bytes(), [].into(), lease);
+        }
+    });
 }
 
 pub(super) fn delete(etcd: &mut Model, key: &[u8]) {

@@ -134,7 +134,8 @@ impl World {
 
     fn of_place(&mut self, t: usize, event: Event) -> Option<()> {
         let (s, id, place) = self.place_of(t)?;
-        let (key, held) = (place.key.clone(), place.created.filter(|_| place.is_granted));
+        let key = place.key.clone();
+        let held = place.created.filter(|_| place.is_granted);
         match event {
             Event::Release(_, hand_over) => {
                 let gives =
@@ -177,11 +178,15 @@ impl World {
             }
             (Event::Fail(_, Failure::Full), _) if puts => Reply::Failed(Failure::Full),
             (Event::Fail(_, failure), None) => {
-                self.ledger.denied.extend((failure == Failure::Never).then_some(s));
+                if failure == Failure::Never {
+                    self.ledger.denied.push(s);
+                }
                 Reply::Failed(failure)
             }
             (_, reply) => {
-                self.stragglers.extend(reply.is_none().then(|| request.clone()));
+                if reply.is_none() {
+                    self.stragglers.push(request.clone());
+                }
                 Reply::Failed(Failure::Unknown)
             }
         };
@@ -238,7 +243,8 @@ impl World {
     }
 
     fn of_lease(&mut self, s: usize, event: Event) -> Option<()> {
-        let (lease, n) = (self.living_lease(s)?, self.etcd.store.revision);
+        let lease = self.living_lease(s)?;
+        let n = self.etcd.store.revision;
         match event {
             Event::Revoke(_) => {
                 let own = self.etcd.store.live.values().filter(|record| record.lease == lease);

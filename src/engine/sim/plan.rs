@@ -81,9 +81,19 @@ const CASTS: &[&[Rule]] = &[
 
 impl Plan {
     pub(in crate::engine) fn calm(tasks: &'static [Rule], sessions: usize) -> Self {
-        let (go_clients, tries, nested, is_direct, hides_leases, lags, faults) = Default::default();
-        let (rounds, limits) = (2, Limits::USUAL);
-        Self { tasks, sessions, rounds, go_clients, tries, nested, limits, is_direct, hides_leases, lags, faults }
+        Self {
+            tasks,
+            sessions,
+            rounds: 2,
+            go_clients: 0,
+            tries: 0,
+            nested: 0,
+            limits: Limits::USUAL,
+            is_direct: false,
+            hides_leases: false,
+            lags: false,
+            faults: &[],
+        }
     }
 
     pub(super) fn of(seed: u64) -> Self {

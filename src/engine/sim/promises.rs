@@ -51,18 +51,19 @@ impl std::ops::AddAssign for Tally {
 
 impl Ledger {
     pub(super) fn rewound(&mut self) {
-        (self.last_token, self.tally.rewinds) = (0, self.tally.rewinds + 1);
+        self.last_token = 0;
+        self.tally.rewinds += 1;
     }
 }
 
 impl World {
-    pub(super) fn check_news(&mut self, s: usize, id: PlaceId, news: &PlaceEvent) {
+    pub(super) fn check_event(&mut self, s: usize, id: PlaceId, event: &PlaceEvent) {
         let place = &self.sessions[s].places[&id].clone();
         if self.sessions[s].is_unaware {
             // It was true in the history before.
             return;
         }
-        match *news {
+        match *event {
             PlaceEvent::Granted(cause) if !place.is_granted => self.check_grant(s, place, cause),
             PlaceEvent::Granted(_) => {
                 let may_be_void = self.was_taken(place) || self.ledger.denied.contains(&s);
@@ -88,7 +89,8 @@ impl World {
 
     /// Promises 1 and 2.
     fn check_grant(&mut self, s: usize, place: &Heard, cause: Option<Cause>) {
-        let (t, created) = (place.task, place.created.expect("it was told its token"));
+        let t = place.task;
+        let created = place.created.expect("it was told its token");
         assert!(place.ended.is_none(), "task {t} holds after its end");
         self.ledger.tally.grants += 1;
         self.ledger.tally.by_receipt += u64::from(cause == Some(Cause::Receipt));
@@ -105,7 +107,8 @@ impl World {
         assert!(self.was_taken(place), "task {t} holds without a key");
         let deletion = self.etcd.store.since(created + 1).iter().find(|change| change.key == place.key);
         let died = deletion.expect("an operator took it").at;
-        let (session, before) = (&self.sessions[s], self.etcd.store.past(died - 1));
+        let session = &self.sessions[s];
+        let before = self.etcd.store.past(died - 1);
         let mut untold = session.stream.watches.iter().flat_map(|watch| &watch.untold);
         let will_hear = session.stream.state == StreamState::Dead
             || untold.any(|(at, keys)| *at == died && keys.contains(&place.key));

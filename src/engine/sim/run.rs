@@ -68,7 +68,8 @@ fn run(from: u64, seeds: u64) -> Option<Finding> {
 }
 
 fn try_seed(seed: u64, story: Option<String>) -> (World, Option<Finding>) {
-    let (mut world, mut schedule) = (World { story, ..World::new(Plan::of(seed)) }, Vec::new());
+    let mut world = World { story, ..World::new(Plan::of(seed)) };
+    let mut schedule = Vec::new();
     let message = caught(|| world.explore(seed, &mut schedule));
     (world, message.map(|message| Finding { seed, message, schedule }))
 }

@@ -34,7 +34,8 @@ impl World {
 
     /// Lets everything happen that needs neither a caller nor time. Returns how many replies that took.
     pub(in crate::engine) fn calm_down(&mut self) -> usize {
-        let (mut events, mut advances) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut advances = 0;
         for _ in 0..MAX_STEPS {
             self.pending(&mut events, &mut Rng::with_seed(0));
             let Some(event) = events.drain(..).find(|event| !matches!(event, Event::Sweep(_))) else {
@@ -107,14 +108,22 @@ impl World {
         events.extend((0..self.packets.len()).map(Event::Advance));
         events.extend((0..self.stragglers.len()).map(Event::Straggle));
         events.extend((0..self.expiring.len()).map(Event::Expire));
-        events.extend(self.is_full.then_some(Event::MakeSpace));
+        if self.is_full {
+            events.push(Event::MakeSpace);
+        }
         let lag = if self.plan.lags { rng.i64(-5..8).max(0) } else { 0 };
         for (s, session) in self.sessions.iter().enumerate() {
             let ready = (0..session.stream.watches.len()).filter(|w| session.stream.can_advance(*w));
             events.extend(ready.map(|w| Event::Watch(s, w, lag)));
-            events.extend((session.stream.state != StreamState::Open).then_some(Event::Mend(s)));
-            events.extend(self.living_lease(s).is_none().then_some(Event::Renew(s)));
-            events.extend(session.engine.as_ref().is_some_and(Engine::needs_sweep).then_some(Event::Sweep(s)));
+            if session.stream.state != StreamState::Open {
+                events.push(Event::Mend(s));
+            }
+            if self.living_lease(s).is_none() {
+                events.push(Event::Renew(s));
+            }
+            if session.engine.as_ref().is_some_and(Engine::needs_sweep) {
+                events.push(Event::Sweep(s));
+            }
         }
     }
 

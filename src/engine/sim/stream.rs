@@ -56,8 +56,14 @@ impl Watcher for Inbox {
 
 impl Default for SimStream {
     fn default() -> Self {
-        let (state, watches, lingers, registry, inbox) = Default::default();
-        Self { state, watches, lingers, registry, inbox, begun: Instant::now() }
+        Self {
+            state: StreamState::Open,
+            watches: Vec::new(),
+            lingers: false,
+            registry: Watches::default(),
+            inbox: Arc::default(),
+            begun: Instant::now(),
+        }
     }
 }
 
@@ -85,7 +91,9 @@ impl SimStream {
 
     pub(super) fn note(&mut self, changes: &[Change]) {
         if self.state != StreamState::Dead {
-            self.watches.iter_mut().filter(|watch| watch.has_begun).for_each(|watch| watch.note(changes));
+            for watch in self.watches.iter_mut().filter(|watch| watch.has_begun) {
+                watch.note(changes);
+            }
         }
     }
 
@@ -150,7 +158,9 @@ impl SimWatch {
             let deleted = changes.iter().filter(|change| change.after.is_none()).map(|change| &change.key);
             let is_watched = |key: &&Key| **key == self.key || self.scope != Scope::Key && key.starts_with(&self.key);
             let keys: Vec<Key> = deleted.filter(is_watched).cloned().collect();
-            self.untold.extend((!keys.is_empty()).then_some((changes[0].at, keys)));
+            if !keys.is_empty() {
+                self.untold.push_back((changes[0].at, keys));
+            }
         }
     }
 }

@@ -120,7 +120,9 @@ impl World {
             story: None,
         };
         world.etcd.store.hides_leases = plan.hides_leases;
-        (0..plan.sessions).for_each(|s| world.grant_lease(s));
+        for s in 0..plan.sessions {
+            world.grant_lease(s);
+        }
         world
     }
 
@@ -128,28 +130,35 @@ impl World {
     pub(super) fn write<T>(&mut self, change: impl FnOnce(&mut Model) -> T) -> T {
         let before = self.etcd.store.log.len();
         let outcome = change(&mut self.etcd);
-        self.sessions.iter_mut().for_each(|session| session.stream.note(&self.etcd.store.log[before..]));
+        for session in &mut self.sessions {
+            session.stream.note(&self.etcd.store.log[before..]);
+        }
         self.check_writes(before);
         outcome
     }
 
     pub(super) fn grant_lease(&mut self, s: usize) {
         self.last_id += 1;
-        let (lease, fence_key) = (self.last_id, fence_key("", self.last_id));
+        let lease = self.last_id;
+        let fence_key = fence_key("", lease);
         etcd::grant(&mut self.etcd, lease);
         etcd::put(&mut self.etcd, std::slice::from_ref(&fence_key), lease);
         let Plan { is_direct, limits, .. } = self.plan;
         let config = EngineConfig { lease, fence_key, fence_value: "".into(), is_direct, limits };
         let session = &mut self.sessions[s];
         session.lease = lease;
-        session.engine.insert(Engine::new(config, session.numbers.clone())).fence(self.etcd.store.revision);
+        let mut engine = Engine::new(config, session.numbers.clone());
+        engine.learn_fence(self.etcd.store.revision);
+        session.engine = Some(engine);
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
     }
 
     pub(super) fn lose_lease(&mut self, s: usize) {
         if let Some(mut engine) = self.sessions[s].engine.take() {
             self.expiring.push(self.sessions[s].lease);
-            engine.end().into_iter().for_each(|output| self.obey(s, output));
+            for output in engine.end() {
+                self.obey(s, output);
+            }
         }
     }
 
@@ -171,20 +180,30 @@ impl World {
         let mut seal = DirectSeal { address: ([127, 0, 0, 1], 1).into(), hash: [0; 32] };
         seal.hash[..8].copy_from_slice(&self.last_id.to_le_bytes());
         let task = &mut self.tasks[t];
-        (task.wish.mode, task.rounds) = (mode, task.rounds - 1);
+        task.wish.mode = mode;
+        task.rounds = task.rounds - 1;
         let value = if self.plan.is_direct && task.wish.rule.gives_receipts() {
             Value::new("", task.wish.rule).with_seal(&seal).to_bytes().into()
         } else {
             task.wish.value.clone()
         };
-        let (s, session) = (task.session, &mut self.sessions[task.session]);
+        let s = task.session;
+        let session = &mut self.sessions[task.session];
         let engine = session.engine.as_mut().expect("it has a lease");
         let (id, key) = engine.acquire(&task.wish, |_| (value, session.history.revision()));
-        let (asked, (created, is_behind, is_granted, is_doubted, ended)) =
-            (self.etcd.store.revision, Default::default());
-        session
-            .places
-            .insert(id, Heard { task: t, key, seal, mode, asked, created, is_behind, is_granted, is_doubted, ended });
+        let heard = Heard {
+            task: t,
+            key,
+            seal,
+            mode,
+            asked: self.etcd.store.revision,
+            created: None,
+            is_behind: false,
+            is_granted: false,
+            is_doubted: false,
+            ended: None,
+        };
+        session.places.insert(id, heard);
         task.place = Some(id);
         self.report(s, |_| ());
     }
@@ -204,7 +223,9 @@ impl World {
         // No caller believes what it is told under a lease that has ended.
         let was_unaware = self.sessions[s].is_unaware;
         self.sessions[s].is_unaware |= loss == Some(Loss::Rewound);
-        outputs.into_iter().for_each(|output| self.obey(s, output));
+        for output in outputs {
+            self.obey(s, output);
+        }
         self.sessions[s].is_unaware = was_unaware;
         if loss == Some(Loss::Rewound) {
             self.sessions[s].history.rewind();
@@ -222,7 +243,11 @@ impl World {
         let notices = self.sessions[s].stream.take_notices();
         if !notices.is_empty() {
             self.tell(|| format!("    {s}: {notices:?}"));
-            self.settle(s, |engine| notices.iter().for_each(|notice| engine.hear(notice)));
+            self.settle(s, |engine| {
+                for notice in &notices {
+                    engine.hear(notice);
+                }
+            });
         }
     }
 
@@ -234,7 +259,7 @@ impl World {
         let session = &mut self.sessions[s];
         match output {
             Output::Send(request) => {
-                session.idle_reads += u32::from(matches!(request.op, Op::List { .. } | Op::Check(_)));
+                session.idle_reads += u32::from(matches!(request.op, Op::List { .. } | Op::ListOwn(_)));
                 assert!(
                     session.idle_reads < 16 || session.stream.state != StreamState::Open,
                     "session {s} reads again and again"
@@ -246,27 +271,33 @@ impl World {
             Output::Unwatch(key) => session.stream.unwatch(&key),
             Output::Ask(key, created, seal) => session.asked.push((key, created, seal)),
             Output::Unask(key) => session.asked.retain(|(asked, ..)| *asked != key),
-            Output::Tell(id, news) => self.told(s, id, &news),
+            Output::Tell(id, event) => self.told(s, id, &event),
             Output::EndLease(_) => {}
         }
     }
 
-    fn told(&mut self, s: usize, id: PlaceId, news: &PlaceEvent) {
-        self.check_news(s, id, news);
+    fn told(&mut self, s: usize, id: PlaceId, event: &PlaceEvent) {
+        self.check_event(s, id, event);
         let place = self.sessions[s].places.get_mut(&id).expect("it is not forgotten");
-        match *news {
+        match *event {
             PlaceEvent::Entered { created, .. } => place.created = Some(created),
             PlaceEvent::Behind => place.is_behind = true,
-            PlaceEvent::Granted(_) => (place.is_granted, place.is_doubted) = (true, false),
+            PlaceEvent::Granted(_) => {
+                place.is_granted = true;
+                place.is_doubted = false;
+            }
             PlaceEvent::Doubted => place.is_doubted = true,
             PlaceEvent::HandedOver => self.receipts.extend(place.created.map(|created| (place.seal, created))),
             PlaceEvent::Ended(end) => {
                 let task = &mut self.tasks[place.task];
-                (place.ended, task.place) = (Some(end), None);
+                place.ended = Some(end);
+                task.place = None;
                 // A caller who waits takes another place.
                 task.rounds += u8::from(!place.is_granted && matches!(end, End::KeyGone | End::LeaseLost));
             }
-            PlaceEvent::Forgotten => drop(self.sessions[s].places.remove(&id)),
+            PlaceEvent::Forgotten => {
+                self.sessions[s].places.remove(&id);
+            }
             PlaceEvent::Queued | PlaceEvent::Stray(..) | PlaceEvent::Error(_) | PlaceEvent::Left(_) => {}
         }
     }

@@ -74,8 +74,8 @@ pub(crate) enum Resignation {
 }
 
 impl Status {
-    pub(crate) fn hear(&mut self, news: PlaceEvent) {
-        match news {
+    pub(crate) fn hear(&mut self, event: PlaceEvent) {
+        match event {
             PlaceEvent::Entered { created, ahead } => {
                 (self.created, self.error) = (Some(created), None);
                 self.ahead = ahead.and_then(|ahead| ahead.try_into().ok());
