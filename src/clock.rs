@@ -90,10 +90,13 @@ fn paused() -> Option<Moment> {
     /// One instant on both clocks of the system.
     static START: LazyLock<(Moment, Instant)> = LazyLock::new(|| (Moment::of_system(), Instant::now()));
     let runtime = || tokio::time::Instant::now().into_std();
-    let (before, system, after) = (runtime(), Instant::now(), runtime());
+    let before = runtime();
+    let system = Instant::now();
+    let after = runtime();
     let keeps_pace = before <= system && system <= after;
     let (moment, start) = *START;
-    let (ahead, behind) = (after.saturating_duration_since(start), start.saturating_duration_since(after));
+    let ahead = after.saturating_duration_since(start);
+    let behind = start.saturating_duration_since(after);
     (!keeps_pace).then(|| Moment((moment.0 + ahead).saturating_sub(behind)))
 }
 

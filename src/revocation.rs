@@ -215,14 +215,16 @@ impl QueueHandle {
         if holders.is_empty() {
             return Ok(());
         }
-        let (name, core) = (self.name()?, self.session().core().clone());
+        let name = self.name()?;
+        let core = self.session().core().clone();
         let revocation = Revocation { identity: self.session().identity().into(), reason: reason.into() };
         let tokens = holders.iter().map(KeyValue::create_revision).collect();
         let request = serde_json::to_vec(&Request { revocation, tokens }).expect("strings and numbers are JSON");
         let note = OwnKey::message(&core, lease, name.beside(ROOM));
         note.write_soon(request).await?;
 
-        let (replaced, view) = (CancellationToken::new(), self.view().clone());
+        let replaced = CancellationToken::new();
+        let view = self.view().clone();
         let mut last = lock(&view.request);
         // Otherwise it could replace a newer request, which was made under the next lease.
         if let Some(loss) = lease.loss() {
@@ -253,8 +255,11 @@ impl QueueHandle {
         let core = self.session().core();
         let released = core.write_once(&txn).await?.succeeded();
         if released {
-            let (by, holder) = (self.session().identity(), Waiter::from(holder));
-            let (name, key, holder) = (self.as_str(), &*printable(holder.key()), &*printable(holder.identity()));
+            let by = self.session().identity();
+            let holder = Waiter::from(holder);
+            let name = self.as_str();
+            let key = &*printable(holder.key());
+            let holder = &*printable(holder.identity());
             tracing::warn!(name, %token, key, holder, by, "a hold was ended by force");
         }
         Ok(released)

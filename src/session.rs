@@ -2,9 +2,36 @@
 //!
 //! 1. A session has at most one living lease. When it is lost, the session gets a new one, and reports the old holds as
 //!    lost.
-//! 2. Three tasks serve it, and end with it: the renewal (on a thread of its own if it is isolated), the watch stream,
-//!    and the engine's sweep.
+//! 2. Its tasks end with it: the renewal, the watch stream, the engine's sweep, and those of requests and own keys.
+//!    `docs/architecture.md` lists them all.
 //! 3. Everything that holds or waits keeps the session alive. When the last handle is dropped, the lease is revoked.
+//!
+//! Read it in this order:
+//!
+//! | file | question |
+//! |---|---|
+//! | [`handle`], [`builder`] | What does the user hold? How is a session opened, and which tasks start then? |
+//! | [`core`](mod@core) | What do these tasks share? |
+//! | [`lease`], [`health`] | When does a lease end? What does the user see of that? |
+//! | [`renewal`] | How is the lease granted, renewed, replaced and revoked? |
+//! | [`fence`] | How are late requests made void? |
+//! | [`driver`] | How do calls, replies and events reach the [engine](crate::engine), and who does what it says? |
+//! | [`watch`] | Who watches which key? What happens when the stream breaks? |
+//! | [`own_key`] | How are keys kept that stand in no queue: registrations, members of groups, and messages? |
+//! | [`rewind`] | Was etcd's history rewound while the stream was broken? |
+//! | [`direct`] | How does a holder tell the next one of its release by a datagram? |
+//! | [`per_name`] | What do the handles of one name share? |
+//!
+//! [`Core`] is one type, and each subject adds its methods in its own file:
+//!
+//! | file | methods of `Core` |
+//! |---|---|
+//! | `core.rs` | the present lease, health and end of the session: `lease`, `safe`, `spawn`, `begin`, `finish` |
+//! | `fence.rs` | the fence key: `fence_key`, `rewrite_fence`, `watch_fence` |
+//! | `driver.rs` | the engine: `acquire`, `release`, `give_up`, `report`, `report_under` |
+//! | `driver/send.rs` | the engine's requests: `launch` |
+//! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |
+//! | `client/requests.rs`, through `Deref` | calls to etcd: `kv`, `call`, `read`, `retry`, `write_once`, `revoke` |
 
 pub(crate) mod builder;
 pub(crate) mod core;

@@ -60,10 +60,12 @@ impl History {
         let is_other = sent.cluster.is_some_and(|known| known != cluster);
         if is_other || revision < sent.revision {
             self.rewind();
-            (self.cluster, self.revision) = (Some(cluster), revision);
+            self.cluster = Some(cluster);
+            self.revision = revision;
             return true;
         }
-        (self.cluster, self.revision) = (Some(cluster), self.revision.max(revision));
+        self.cluster = Some(cluster);
+        self.revision = self.revision.max(revision);
         false
     }
 

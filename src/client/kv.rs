@@ -28,7 +28,8 @@ impl Kv {
         key: impl Into<Vec<u8>>,
         options: Option<GetOptions>,
     ) -> Result<GetResponse, Error> {
-        let (key, sent) = (key.into(), self.known());
+        let key = key.into();
+        let sent = self.known();
         let mut reply = self.client.get(key.clone(), options.clone()).await?;
         if sent.may_be_older(reply.header()) {
             reply = self.client.get(key, options).await?;
@@ -84,8 +85,7 @@ impl Kv {
         let Some(header) = header else { return };
         let heard = |history: &mut History| history.hear(sent, header.cluster_id(), header.revision());
         if self.history.send_if_modified(heard) {
-            let (before, now) = (sent, self.known());
-            tracing::warn!(?before, ?now, "the history of etcd was rewound: every hold is lost");
+            tracing::warn!(before = ?sent, now = ?self.known(), "the history of etcd was rewound: every hold is lost");
         }
     }
 }

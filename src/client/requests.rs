@@ -72,10 +72,10 @@ impl Requests {
 
     /// Makes a call under a time limit of ours, since the client may have none. The call is boxed, since a future of the
     /// client takes some kilobytes, which every future around it would carry.
-    pub(crate) fn call<T>(
+    pub(crate) fn call<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
-        call: impl Future<Output = Result<T, etcd_client::Error>> + Send,
-    ) -> impl Future<Output = Result<T, CallError>> + Send {
+        call: F,
+    ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
         let call = timeout(self.call_limit, Box::pin(call));
         async move {
             match call.await {
@@ -160,7 +160,8 @@ impl Requests {
 
     /// Commits `txn` once. Sends it again, for as long as one call may take, only if it was not applied for sure.
     pub(crate) async fn write_once(&self, txn: &Txn) -> Result<TxnResponse> {
-        let (begun, mut delays) = (Instant::now(), retry::delays());
+        let begun = Instant::now();
+        let mut delays = retry::delays();
         loop {
             let mut kv = self.kv.clone();
             let error = match self.call(kv.txn(txn.clone())).await {
@@ -185,15 +186,17 @@ impl Requests {
         &self,
         read: impl Fn(Kv) -> F,
     ) -> Result<T> {
-        let (started, mut delays, mut answers) = (Instant::now(), retry::delays(), FuturesUnordered::new());
+        let started = Instant::now();
+        let mut delays = retry::delays();
+        let mut answers = FuturesUnordered::new();
         loop {
             answers.push(self.call(read(self.kv.clone())));
             // Twice as long each time, in case the whole cluster is slow.
             let patience = self.call_limit / 10 * (1 << (answers.len() - 1));
-            let error = match timeout(patience, answers.next()).await {
-                Ok(Some(Ok(reply))) => return Ok(reply),
-                Ok(Some(Err(error))) => error,
-                Ok(None) | Err(_) => continue,
+            let Ok(Some(answer)) = timeout(patience, answers.next()).await else { continue };
+            let error = match answer {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
             };
             match error.verdict() {
                 Verdict::Never => return Err(self.failed(error)),

@@ -36,7 +36,8 @@ pub(crate) async fn list(requests: &Requests, name: &Name, read: Read) -> Result
 /// The direct children of a queue in key order, all as they were at one revision. Reads in pages, so that no request
 /// keeps etcd busy for long or fills a connection.
 async fn children(kv: &mut Kv, name: &Name, mut read: Read) -> Result<Vec<KeyValue>, Error> {
-    let (mut revision, mut found) = (0, Vec::new());
+    let mut revision = 0;
+    let mut found = Vec::new();
     let mut from = name.prefix().as_bytes().to_vec();
     loop {
         let options = GetOptions::new().with_range(name.end()).with_limit(read.page()).with_revision(revision);

@@ -148,7 +148,9 @@ impl Waiter {
 
 /// Returns the entries that hold, with their positions.
 pub(crate) fn holding<'a>(queue: impl IntoIterator<Item = &'a Waiter>) -> Vec<(usize, &'a Waiter)> {
-    let (mut ahead, mut alone, mut holding) = (0_u32, true, Vec::new());
+    let mut ahead = 0_u32;
+    let mut alone = true;
+    let mut holding = Vec::new();
     for (place, waiter) in queue.into_iter().enumerate() {
         if waiter.kind() == Some(Kind::Member) {
             // It is in nobody's way.

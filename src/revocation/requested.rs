@@ -130,15 +130,20 @@ impl Future for RevocationRequested {
 
 impl Clone for RevocationRequested {
     fn clone(&self) -> Self {
-        let Self { core, name, token, lost, .. } = self;
-        let (core, name, lost) = (core.clone(), name.clone(), lost.clone());
-        Self { core, name, token: *token, lost, waiting: Mutex::default() }
+        Self {
+            core: self.core.clone(),
+            name: self.name.clone(),
+            token: self.token,
+            lost: self.lost.clone(),
+            waiting: Mutex::default(),
+        }
     }
 }
 
 impl fmt::Debug for RevocationRequested {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, token) = (self.name.as_str(), self.token);
+        let name = self.name.as_str();
+        let token = self.token;
         f.debug_struct("RevocationRequested").field("name", &name).field("token", &token).finish_non_exhaustive()
     }
 }

@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use super::core::{Core, Phase};
 use super::direct::Direct;
-use super::driver::state::Driver;
+use super::driver::state::DriverShared;
 use super::handle::Session;
 use super::per_name::PerName;
 use super::renewal::Renewer;
@@ -337,7 +337,7 @@ impl SessionBuilder {
             numbers: Arc::default(),
             queue_views: PerName::default(),
             direct: direct.clone(),
-            driver: Driver::default(),
+            driver: DriverShared::default(),
             renew_now: Notify::new(),
             runs: TaskTracker::new(),
             closing: CancellationToken::new(),

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::direct::handover::DirectHandover;
-use super::driver::state::Driver;
+use super::driver::state::DriverShared;
 use super::health::Health;
 use super::lease::{Lease, Revoker};
 use super::per_name::PerName;
@@ -22,7 +22,9 @@ use crate::error::{Error, Loss, Result};
 use crate::name::{KeyNumbers, Revision};
 use crate::telemetry;
 
-/// The state that the tasks of a session share.
+/// The state that the tasks of a session share. The [module](super) lists the files that add methods to it.
+///
+/// It dereferences to [`Requests`]: `core.kv`, `core.client`, `core.call` and `core.read` are defined there.
 pub(crate) struct Core {
     pub(super) requests: Requests,
     pub(super) identity: Box<str>,
@@ -41,7 +43,7 @@ pub(crate) struct Core {
     pub(crate) queue_views: PerName,
     /// For direct hand-over, if the session uses it.
     pub(crate) direct: Option<Arc<DirectHandover>>,
-    pub(super) driver: Driver,
+    pub(super) driver: DriverShared,
     /// Requests a renewal at once, because a key is missing and a revoked lease would explain it.
     pub(super) renew_now: Notify,
     /// The running `run` calls. Their work is dropped before the lease is revoked.
@@ -96,7 +98,11 @@ impl Core {
             match &*phase.borrow_and_update() {
                 Phase::Leased(lease) if lease.loss().is_none() => return Ok(lease.clone()),
                 Phase::Closing { .. } | Phase::Closed { .. } => return Err(Error::Closed),
-                Phase::Between { refusal: Some(refusal), .. } => fails(refusal).map_or(Ok(()), Err)?,
+                Phase::Between { refusal: Some(refusal), .. } => {
+                    if let Some(error) = fails(refusal) {
+                        return Err(error);
+                    }
+                }
                 Phase::Leased(_) | Phase::Between { .. } => {}
             }
             phase.changed().await.expect("the session owns the channel");
@@ -182,14 +188,17 @@ impl Core {
         self.phase.send_modify(|phase| {
             let last = match phase {
                 Phase::Leased(lease) => {
-                    ended.insert(lease.clone()).mark(Loss::Closed);
+                    lease.mark(Loss::Closed);
+                    ended = Some(lease.clone());
                     lease.id
                 }
                 Phase::Between { last, .. } | Phase::Closing { last } | Phase::Closed { last } => *last,
             };
             *phase = Phase::Closed { last };
         });
-        ended.inspect(|lease| lease.wake());
+        if let Some(lease) = ended {
+            lease.wake();
+        }
         self.check_lease();
         self.set_health(Health::Lost(Loss::Closed));
     }

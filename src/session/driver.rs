@@ -1,4 +1,6 @@
-//! Runs the session's [`Engine`]: whoever has news locks it, reports, and does what it says.
+//! Runs the session's [`Engine`]: whoever has a call, a reply or an event locks it, reports, and does what it says.
+//!
+//! The driver is no object of its own. It is these methods of [`Core`], and [`Core::report_under`] is the way into all of them.
 //!
 //! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
@@ -9,7 +11,7 @@ mod send;
 pub(super) mod state;
 pub(crate) mod view;
 
-use std::mem::{replace, take};
+use std::mem::take;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -17,15 +19,16 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use self::state::{DriverState, Places};
+use self::state::{DriverState, RunningEngine};
 use self::view::{PlaceView, Progress, Status};
 use super::core::Core;
+use super::direct::handover::SealedKey;
 use super::lease::Lease;
 use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::messages::{
-    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, Request, SWEEP, WaitMode, Wish,
+    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, PlaceId, Request, SWEEP, WaitMode, Wish,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -38,40 +41,56 @@ const SLOW: Duration = Duration::from_millis(200);
 /// What is left to do when the mutex is unlocked.
 #[derive(Default)]
 struct Deferred {
-    woken: Vec<Arc<PlaceView>>,
-    requests: Vec<Arc<Request>>,
+    wakes_sweeper: bool,
+    /// The engine of a lease that was found lost before the report.
+    ended: Option<RunningEngine>,
+    /// A loss that the report has shown.
     loss: Option<(Arc<Lease>, Loss)>,
+    requests: Vec<Arc<Request>>,
+    woken: Vec<Arc<PlaceView>>,
 }
 
 impl Core {
     /// Takes a new place. Returns `None` if the lease has ended.
     pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Option<Arc<PlaceView>> {
-        self.report_under(Some(lease), |places| {
+        self.report_under(Some(lease), |running| {
             let mut sealed = None;
-            let (id, key) = places.engine.acquire(wish, |key| {
+            let (id, key) = running.engine.acquire(wish, |key| {
                 let history = self.kv.known();
-                let value = self.direct.as_ref().filter(|_| wish.rule.gives_receipts()).and_then(|direct| {
-                    let hash = sealed.insert(Box::new(direct.seal(history.cluster(), key)?)).hash();
-                    Some(
-                        Value::parse(&wish.value)?
-                            .with_seal(&DirectSeal { address: direct.address(), hash })
-                            .to_bytes(),
-                    )
-                });
-                (value.map_or_else(|| wish.value.clone(), Arc::from), history.revision())
+                let (value, secret) = self.seal(wish, key, history.cluster());
+                sealed = secret;
+                (value, history.revision())
             });
-            let (wish, lease, status) =
-                (wish.clone(), lease.clone(), Mutex::new(Status { sealed, ..Status::default() }));
-            let changed = Notify::new();
-            let place = Arc::new(PlaceView { id, key, wish, lease, taken: Instant::now(), status, changed });
-            places.views.insert(id, place.clone());
+            let place = Arc::new(PlaceView {
+                id,
+                key,
+                wish: wish.clone(),
+                lease: lease.clone(),
+                taken: Instant::now(),
+                status: Mutex::new(Status { sealed, ..Status::default() }),
+                changed: Notify::new(),
+            });
+            running.views.insert(id, place.clone());
             place
         })
     }
 
+    /// Returns the value for the key of a new place. With direct hand-over, it has a seal, and comes with the secret.
+    fn seal(&self, wish: &Wish, key: &Key, cluster: u64) -> (Arc<[u8]>, Option<Box<SealedKey>>) {
+        if let Some(direct) = &self.direct
+            && wish.rule.gives_receipts()
+            && let Some(value) = Value::parse(&wish.value)
+            && let Some(sealed) = direct.seal(cluster, key)
+        {
+            let seal = DirectSeal { address: direct.address(), hash: sealed.hash() };
+            return (value.with_seal(&seal).to_bytes().into(), Some(Box::new(sealed)));
+        }
+        (wish.value.clone(), None)
+    }
+
     /// Ends a hold or a wait, and deletes its key.
     pub(crate) fn release(self: &Arc<Self>, place: &PlaceView, hand_over: HandOver) {
-        self.report_under(Some(&place.lease), |places| places.engine.release(place.id, &place.key, hand_over));
+        self.report_under(Some(&place.lease), |running| running.engine.release(place.id, &place.key, hand_over));
     }
 
     /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
@@ -80,8 +99,8 @@ impl Core {
         if *mode != WaitMode::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
             return self.release(place, HandOver::AtOnce);
         }
-        self.report_under(Some(&place.lease), |places| {
-            places.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
+        self.report_under(Some(&place.lease), |running| {
+            running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
         self.driver.wake.notify_one();
     }
@@ -90,25 +109,26 @@ impl Core {
     pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<PlaceView>> {
         let fits = |place: &Arc<PlaceView>| {
             let may_be_lost = place.status().progress == Progress::Asked && place.taken.elapsed() > SLOW;
-            let is_same = (place.wish.rule, place.wish.mode) == (wish.rule, wish.mode);
+            let is_same = place.wish.rule == wish.rule && place.wish.mode == wish.mode;
             is_same
                 && !may_be_lost
                 && place.status().ended.is_none()
                 && Value::asks_the_same(&place.wish.value, &wish.value)
         };
         let mut state = self.driver_state();
-        let given_up = state.places.as_mut()?.given_up.get_mut(wish.name.as_str())?;
+        let given_up = state.running.as_mut()?.given_up.get_mut(wish.name.as_str())?;
         given_up.remove(given_up.iter().position(fits)?)
     }
 
     /// A reply to a transaction of the holder has shown that its key is gone.
     pub(crate) fn miss_key(self: &Arc<Self>, place: &PlaceView) {
-        let (created, at) = (place.status().created.unwrap_or(0), self.kv.known().revision());
-        self.report_under(Some(&place.lease), |places| places.engine.missing(&place.key, created, at));
+        let created = place.status().created.unwrap_or(0);
+        let at = self.kv.known().revision();
+        self.report_under(Some(&place.lease), |running| running.engine.missing(&place.key, created, at));
     }
 
     /// Reports to the engine, if there is one.
-    pub(super) fn report<T>(self: &Arc<Self>, report: impl FnOnce(&mut Places) -> T) -> Option<T> {
+    pub(super) fn report<T>(self: &Arc<Self>, report: impl FnOnce(&mut RunningEngine) -> T) -> Option<T> {
         self.report_under(None, report)
     }
 
@@ -117,56 +137,72 @@ impl Core {
         self.report(|_| ());
     }
 
-    /// Reports to the engine of `lease` unless that has ended, and does what follows.
+    /// Reports to the engine of `lease`, or to the present engine, and does what follows. Returns `None`, and does not
+    /// call `report`, if that lease has ended or there is no engine.
     pub(super) fn report_under<T>(
         self: &Arc<Self>,
         lease: Option<&Arc<Lease>>,
-        report: impl FnOnce(&mut Places) -> T,
+        report: impl FnOnce(&mut RunningEngine) -> T,
     ) -> Option<T> {
         let mut deferred = Deferred::default();
         let mut state = self.driver_state();
-        let mut ended = state.places.take_if(|places| places.lease.loss().is_some());
-        if let Some(places) = &mut ended {
-            state.orphans = places.orphans();
-            places.engine.end().into_iter().for_each(|output| self.obey(places, output, &mut deferred));
+        self.end_lost_engine(&mut state, &mut deferred);
+        let mut reported = None;
+        if let Some(running) = self.engine_under(&mut state, lease) {
+            reported = Some(report(running));
+            self.settle(running, &mut deferred);
         }
-        let places = match lease {
-            Some(lease) if lease.loss().is_some() => None,
-            Some(lease) => Some(state.places.get_or_insert_with(|| self.new_places(lease))),
-            None => state.places.as_mut(),
-        };
-        let reported = places.map(|places| {
-            let reported = report(places);
-            self.settle(places, &mut deferred);
-            reported
-        });
-        let wakes = state.places.as_ref().is_some_and(|places| places.engine.needs_sweep())
-            && !replace(&mut state.is_sweeping, true);
+        plan_sweep(&mut state, &mut deferred);
         drop(state);
-        if wakes {
-            self.driver.wake.notify_one();
-        }
-        ended.inspect(|places| places.lease.wake());
-        self.finish_report(deferred);
+        self.do_deferred(deferred);
         reported
     }
 
-    fn settle(self: &Arc<Self>, places: &mut Places, deferred: &mut Deferred) {
-        // The engine and the writers of own keys both rewrite the fence. Each side learns what the other knows.
-        places.engine.learn_fence(places.lease.fence());
-        places.lease.learn_fence(places.engine.fence());
-        // A watch that is still open begins at once, and that is news again.
-        while let outputs = places.engine.settle()
-            && !outputs.is_empty()
-        {
-            outputs.into_iter().for_each(|output| self.obey(places, output, deferred));
+    /// Ends the engine if its lease is lost, and tells its places.
+    fn end_lost_engine(self: &Arc<Self>, state: &mut DriverState, deferred: &mut Deferred) {
+        let Some(mut running) = state.running.take_if(|running| running.lease.loss().is_some()) else { return };
+        state.orphans = running.orphans();
+        for output in running.engine.end() {
+            self.obey(&mut running, output, deferred);
+        }
+        deferred.ended = Some(running);
+    }
+
+    /// Returns the engine of a lease that lives, and begins one for its first place. Without a lease, returns the present
+    /// engine.
+    fn engine_under<'a>(
+        &self,
+        state: &'a mut DriverState,
+        lease: Option<&Arc<Lease>>,
+    ) -> Option<&'a mut RunningEngine> {
+        match lease {
+            Some(lease) if lease.loss().is_some() => None,
+            Some(lease) => Some(state.running.get_or_insert_with(|| self.begin_engine(lease))),
+            None => state.running.as_mut(),
         }
     }
 
-    fn obey(self: &Arc<Self>, places: &mut Places, output: Output, deferred: &mut Deferred) {
+    /// Lets the engine draw its conclusions, and does what it says, until it has nothing more to say.
+    fn settle(self: &Arc<Self>, running: &mut RunningEngine, deferred: &mut Deferred) {
+        // The engine and the writers of own keys both rewrite the fence. Each side learns what the other knows.
+        running.engine.learn_fence(running.lease.fence());
+        running.lease.learn_fence(running.engine.fence());
+        // A watch that is still open begins at once, and that is news again.
+        while let outputs = running.engine.settle()
+            && !outputs.is_empty()
+        {
+            for output in outputs {
+                self.obey(running, output, deferred);
+            }
+        }
+    }
+
+    fn obey(self: &Arc<Self>, running: &mut RunningEngine, output: Output, deferred: &mut Deferred) {
         let watcher = || self.clone() as Arc<dyn Watcher>;
         let mut watch = |key: Key, scope, after| {
-            self.watches.watch(&key, scope, after, watcher()).iter().for_each(|notice| places.engine.hear(notice));
+            if let Some(notice) = self.watches.watch(&key, scope, after, watcher()) {
+                running.engine.hear(&notice);
+            }
         };
         match output {
             Output::Watch(key) => watch(key, Scope::Key, None),
@@ -176,53 +212,74 @@ impl Core {
             Output::Ask(key, created, seal) => {
                 let direct = self.direct.as_ref().expect("only a session with direct hand-over reads seals");
                 let question = direct.ask(self.kv.known().cluster(), &key, created, *seal);
-                places.questions.insert(key, question);
+                running.questions.insert(key, question);
             }
-            Output::Unask(key) => drop(places.questions.remove(&key)),
-            Output::Tell(id, event) => {
-                let Some(place) = places.views.get(&id).cloned() else { return };
-                match event {
-                    PlaceEvent::Ended(End::KeyGone) => self.doubt_lease(),
-                    PlaceEvent::Forgotten => drop(places.views.remove(&id)),
-                    _ => {}
-                }
-                place.status().hear(event);
-                if deferred.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &place)) {
-                    deferred.woken.push(place);
-                }
+            Output::Unask(key) => {
+                running.questions.remove(&key);
             }
+            Output::Tell(id, event) => self.tell_place(running, id, event, deferred),
             Output::EndLease(loss) => {
-                places.lease.mark(loss);
-                deferred.loss = Some((places.lease.clone(), loss));
+                running.lease.mark(loss);
+                deferred.loss = Some((running.lease.clone(), loss));
             }
         }
     }
 
-    fn finish_report(self: &Arc<Self>, Deferred { woken, requests, loss }: Deferred) {
-        if let Some((lease, loss)) = loss {
+    /// Writes an event to the view of a place. Its caller is woken later.
+    fn tell_place(&self, running: &mut RunningEngine, id: PlaceId, event: PlaceEvent, deferred: &mut Deferred) {
+        let Some(place) = running.views.get(&id).cloned() else { return };
+        match event {
+            PlaceEvent::Ended(End::KeyGone) => self.doubt_lease(),
+            PlaceEvent::Forgotten => {
+                running.views.remove(&id);
+            }
+            _ => {}
+        }
+        place.status().hear(event);
+        if deferred.woken.last().is_none_or(|last| !Arc::ptr_eq(last, &place)) {
+            deferred.woken.push(place);
+        }
+    }
+
+    fn do_deferred(self: &Arc<Self>, deferred: Deferred) {
+        if deferred.wakes_sweeper {
+            self.driver.wake.notify_one();
+        }
+        if let Some(ended) = deferred.ended {
+            ended.lease.wake();
+        }
+        if let Some((lease, loss)) = deferred.loss {
             if loss == Loss::Rewound {
                 lease.disown();
             }
             self.check_lease();
         }
-        requests.into_iter().for_each(|request| self.launch(request));
-        woken.iter().for_each(|place| place.changed.notify_waiters());
+        for request in deferred.requests {
+            self.launch(request);
+        }
+        for place in &deferred.woken {
+            place.changed.notify_waiters();
+        }
     }
 
-    fn new_places(&self, lease: &Arc<Lease>) -> Places {
-        let (fence_key, fence_value, is_direct) =
-            (self.fence_key(lease.id), self.fence_value.clone(), self.direct.is_some());
-        let config = EngineConfig { lease: lease.id, fence_key, fence_value, is_direct, limits: Limits::USUAL };
-        let (views, questions, given_up) = Default::default();
-        let engine = Engine::new(config, self.numbers.clone());
-        Places { lease: lease.clone(), engine, views, questions, given_up }
+    fn begin_engine(&self, lease: &Arc<Lease>) -> RunningEngine {
+        let config = EngineConfig {
+            lease: lease.id,
+            fence_key: self.fence_key(lease.id),
+            fence_value: self.fence_value.clone(),
+            is_direct: self.direct.is_some(),
+            limits: Limits::USUAL,
+        };
+        RunningEngine::new(lease.clone(), Engine::new(config, self.numbers.clone()))
     }
 
     /// After a panic under the mutex, the engine cannot be trusted, and the session ends. Only this wakes under the mutex.
     fn driver_state(&self) -> MutexGuard<'_, DriverState> {
         self.driver.state.lock().unwrap_or_else(|poisoned| {
             self.closing.cancel();
-            poisoned.get_ref().places.iter().for_each(|places| places.lease.mark(Loss::Closed));
+            if let Some(running) = &poisoned.get_ref().running {
+                running.lease.mark(Loss::Closed);
+            }
             poisoned.into_inner()
         })
     }
@@ -235,7 +292,7 @@ impl Core {
 
 impl Watcher for Core {
     fn tell(self: Arc<Self>, notice: &Notice) {
-        self.report(|places| places.engine.hear(notice));
+        self.report(|running| running.engine.hear(notice));
         if let Notice::Denied { key, reason } = notice {
             let key = String::from_utf8_lossy(key);
             tracing::warn!(key = &*printable(&key), reason = &*printable(reason), "a key of a lock cannot be watched");
@@ -243,24 +300,37 @@ impl Watcher for Core {
     }
 }
 
-/// Sweeps, and releases the places that nobody has taken over, until the session closes.
+/// Has the sweeper woken if the engine needs a sweep, and none is planned yet.
+fn plan_sweep(state: &mut DriverState, deferred: &mut Deferred) {
+    let needs_sweep = state.running.as_ref().is_some_and(|running| running.engine.needs_sweep());
+    if needs_sweep && !state.is_sweeping {
+        state.is_sweeping = true;
+        deferred.wakes_sweeper = true;
+    }
+}
+
+/// The sweeper: it sweeps, and releases the places that nobody has taken over, until the session closes.
 pub(super) async fn run(core: Arc<Core>) {
-    let (mut timer, mut is_set) = (pin!(sleep(SWEEP)), false);
+    let mut timer = pin!(sleep(SWEEP));
+    let mut is_set = false;
     loop {
         tokio::select! {
             () = core.closing() => return,
             () = core.driver.wake.notified() => {
-                core.report(|places| {
-                    let given_up = take(&mut places.given_up).into_values().flatten();
-                    given_up.for_each(|place| places.engine.release(place.id, &place.key, HandOver::AtOnce));
+                core.report(|running| {
+                    for place in take(&mut running.given_up).into_values().flatten() {
+                        running.engine.release(place.id, &place.key, HandOver::AtOnce);
+                    }
                 });
             }
             () = &mut timer, if is_set => {
-                (is_set, core.driver_state().is_sweeping) = (false, false);
-                core.report(|places| places.engine.sweep());
+                is_set = false;
+                core.driver_state().is_sweeping = false;
+                core.report(|running| running.engine.sweep());
             }
         }
-        if core.driver_state().is_sweeping && !replace(&mut is_set, true) {
+        if core.driver_state().is_sweeping && !is_set {
+            is_set = true;
             timer.as_mut().reset(Instant::now() + SWEEP);
         }
     }

@@ -97,12 +97,12 @@ impl OwnKey {
         Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, Kept::WithLease(lease.clone()))
     }
 
-    fn new(core: &Arc<Core>, place: KeyName, kept: Kept) -> Self {
+    fn new(core: &Arc<Core>, name: KeyName, kept: Kept) -> Self {
         let (orders, todo) = mpsc::unbounded_channel();
-        let keeper = KeyTask {
+        let task = KeyTask {
             core: core.clone(),
             writer: KeyWriter::new(String::new()),
-            place,
+            name,
             kept,
             value: None,
             lease: None,
@@ -110,9 +110,10 @@ impl OwnKey {
             watch: None,
             delays: retry::delays(),
         };
-        let (given_up, (confirm, deleted)) = (CancellationToken::new(), oneshot::channel());
-        let number = keeper.place.number();
-        core.spawn(keeper.run(todo, given_up.clone(), confirm));
+        let given_up = CancellationToken::new();
+        let (confirm, deleted) = oneshot::channel();
+        let number = task.name.number();
+        core.spawn(task.run(todo, given_up.clone(), confirm));
         Self { orders, limit: core.call_limit, number, given_up: given_up.drop_guard(), deleted }
     }
 
@@ -151,7 +152,7 @@ impl OwnKey {
 /// The task of one key.
 struct KeyTask {
     core: Arc<Core>,
-    place: KeyName,
+    name: KeyName,
     kept: Kept,
     writer: KeyWriter,
     /// The value that the key should have, after the first write.
@@ -196,14 +197,14 @@ impl KeyTask {
             }
         }
         // Neither a key that stands nor a request that is still on its way must meet the next key with this number.
-        let mut number = self.place.number();
-        if let Some(number) = number.take_if(|_| !self.writer.is_unsure() && gone.is_ok()) {
+        let is_reusable = !self.writer.is_unsure() && gone.is_ok();
+        if is_reusable && let Some(number) = self.name.number() {
             core.numbers.give_back(number);
         }
         let is_final = matches!(gone, Ok(true));
         let _ = confirm.send(gone.map(drop));
         // Nobody has to wait for this.
-        if let (Some(lease), false) = (lease, is_final) {
+        if !is_final && let Some(lease) = lease {
             let again = async {
                 while !matches!(self.writer.delete(&core, &lease).await, Ok(true)) {
                     sleep(self.delays.next()).await;
@@ -215,7 +216,7 @@ impl KeyTask {
                 () = again => {}
             }
         }
-        if let Some(number) = number {
+        if !is_reusable && let Some(number) = self.name.number() {
             core.numbers.retire(number);
         }
     }
@@ -244,7 +245,8 @@ impl KeyTask {
                             }
                             // There is no key to watch. After a while the same value may be accepted.
                             if !matches!(error, Error::KeyTaken { .. }) {
-                                (self.seen, self.watch) = (None, None);
+                                self.seen = None;
+                                self.watch = None;
                             }
                         }
                     }
@@ -258,7 +260,8 @@ impl KeyTask {
         if let Kept::WithLease(lease) = &self.kept {
             lease.over().await;
             let loss = lease.loss().unwrap_or(Loss::Expired);
-            (self.kept, self.lease) = (Kept::Lost(loss), None);
+            self.kept = Kept::Lost(loss);
+            self.lease = None;
         }
         let (Some(value), Some(lease)) = (self.value.clone(), self.lease.clone()) else { return pending().await };
         tokio::select! {
@@ -297,10 +300,11 @@ impl KeyTask {
                 Kept::WithLease(lease) => lease.clone(),
                 Kept::Lost(loss) => return Err((*loss).into()),
             };
-            let key = self.place.key(lease.id);
+            let key = self.name.key(lease.id);
             if self.writer.key() != key {
-                (self.writer, self.watch) = (KeyWriter::new(key), None);
-                if let Some(number) = self.place.number() {
+                self.writer = KeyWriter::new(key);
+                self.watch = None;
+                if let Some(number) = self.name.number() {
                     self.core.numbers.date(number, self.core.kv.known().revision());
                 }
             }

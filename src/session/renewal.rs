@@ -18,7 +18,7 @@ use super::health::Health;
 use super::lease::{Lease, random_id, times};
 use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment, nap};
-use crate::error::{Error, Loss, Result, Verdict, is_granted_before, verdict};
+use crate::error::{CallError, Error, Loss, Result, Verdict, is_granted_before, verdict};
 use crate::reach::warnings::RenewalFailure;
 use crate::retry;
 use etcd_client::{self, LeaseGrantOptions};
@@ -41,7 +41,8 @@ impl Drop for Renewer {
     fn drop(&mut self) {
         self.core.finish();
         if let Some((keys, expires_in)) = self.core.take_orphans().filter(|(_, expires_in)| !expires_in.is_zero()) {
-            let (key, keys) = (String::from_utf8_lossy(&keys[0]), keys.len());
+            let key = String::from_utf8_lossy(&keys[0]);
+            let keys = keys.len();
             let told = "locks could not be released because the runtime of their session has shut down";
             tracing::warn!(%key, keys, ?expires_in, "{told}: etcd keeps their keys until the lease expires");
         }
@@ -121,8 +122,10 @@ async fn watchdog(Renewer { core, requests }: &Renewer, lease: &Lease, failure: 
         if let Some(loss) = lease.loss() {
             return loss;
         }
-        let (now, sent) = (Moment::now(), lease.sent());
-        let (jeopardy, deadline) = (times::jeopardy(sent, lease.ttl), times::deadline(sent, lease.ttl));
+        let now = Moment::now();
+        let sent = lease.sent();
+        let jeopardy = times::jeopardy(sent, lease.ttl);
+        let deadline = times::deadline(sent, lease.ttl);
         let next = if now < jeopardy {
             core.set_health(Health::Safe);
             jeopardy
@@ -171,12 +174,14 @@ impl Renewer {
         let until = Instant::now() + limit;
         // We choose the id. If etcd's answer is lost, we can ask for the same lease again, or revoke it. The time of
         // the lease counts from the first try.
-        let (id, sent) = (random_id(), Moment::now());
+        let id = random_id();
+        let sent = Moment::now();
         let core = &self.core;
         let epoch = core.kv.epoch();
         let ttl = i64::try_from(core.ttl.as_secs()).expect("checked by the builder");
         let grant = || {
-            let (mut client, asked) = (self.requests.client.lease_client(), core.ttl);
+            let mut client = self.requests.client.lease_client();
+            let asked = core.ttl;
             async move {
                 match client.grant(ttl, Some(LeaseGrantOptions::new().with_id(id))).await {
                     // An earlier try was successful, but its answer was lost. etcd never grants less than we ask for.
@@ -186,7 +191,8 @@ impl Renewer {
             }
         };
         let fence = || {
-            let (core, kv) = (core.clone(), self.requests.kv.clone());
+            let core = core.clone();
+            let kv = self.requests.kv.clone();
             async move { core.put_fence_key(kv, id).await }
         };
         let granted = self.answer(until, grant).await;
@@ -218,22 +224,26 @@ impl Renewer {
         T: Send + 'static,
         F: Future<Output = Result<T, etcd_client::Error>> + Send + 'static,
     {
-        let (begun, mut answers) = (Instant::now(), FuturesUnordered::new());
+        let begun = Instant::now();
+        let mut answers = FuturesUnordered::new();
         while Instant::now() < until {
             // Wait longer each time, in case the whole cluster is slow.
             let patience = FIRST_TRY.max(begun.elapsed() / 5);
-            answers.push(tokio::spawn(timeout(self.core.call_limit, call())));
-            match timeout_at(until.min(Instant::now() + patience), answers.next()).await {
-                Ok(Some(Ok(Ok(Ok(reply))))) => return Ok(reply),
-                Ok(Some(Ok(Ok(Err(error))))) => {
+            answers.push(tokio::spawn(self.requests.call(call())));
+            let Ok(Some(task)) = timeout_at(until.min(Instant::now() + patience), answers.next()).await else {
+                continue;
+            };
+            // The task fails only if the runtime shuts down.
+            let Ok(answer) = task else { return Err(Error::Closed) };
+            match answer {
+                Ok(reply) => return Ok(reply),
+                Err(CallError::TimedOut) => {}
+                Err(CallError::Etcd(error)) => {
                     if verdict(&error) == Verdict::Reauthenticate {
                         self.requests.reauthenticate().await?;
                     }
                     return Err(Error::from(error).at(&self.requests.endpoints));
                 }
-                // The runtime shuts down.
-                Ok(Some(Err(_))) => return Err(Error::Closed),
-                Ok(Some(Ok(Err(_))) | None) | Err(_) => {}
             }
         }
         Err(Error::Unknown)

@@ -18,7 +18,8 @@ impl Core {
         let known = changes.get(key.as_bytes()).copied();
         changes.insert(key.as_bytes().into(), at.max(known.unwrap_or(0)));
         if known.is_none() && changes.len().is_multiple_of(CHANGES) {
-            let (core, lease) = (self.clone(), lease.clone());
+            let core = self.clone();
+            let lease = lease.clone();
             // A snapshot that lacks one of these changes also lacks the new fence.
             self.spawn(async move {
                 tokio::select! {
@@ -66,7 +67,7 @@ impl Core {
             }
         }
         let mut keys: Vec<_> = found.keys().iter().collect();
-        self.report(|places| keys.retain(|key| !places.engine.has_created(key)));
+        self.report(|running| keys.retain(|key| !running.engine.has_created(key)));
         for key in keys {
             if self.is_revived(key, lease.id).await? {
                 return Ok(false);

@@ -112,12 +112,22 @@ impl Watches {
         let mut state = self.lock();
         if let Some(watch) = state.watches.get_mut(key) {
             watch.watchers.push(watcher);
-            (watch.idle_since, watch.unheard) = (None, 0);
+            watch.idle_since = None;
+            watch.unheard = 0;
             return Some(Notice::Covered { key: key.clone(), from: watch.from?, deleted: watch.deleted });
         }
         let id = state.fresh_id(key);
-        let (sent, from, deleted, idle_since, unheard) = Default::default();
-        let watch = Watch { id, scope, watchers: vec![watcher], after, sent, from, deleted, idle_since, unheard };
+        let watch = Watch {
+            id,
+            scope,
+            watchers: vec![watcher],
+            after,
+            sent: false,
+            from: None,
+            deleted: None,
+            idle_since: None,
+            unheard: 0,
+        };
         state.watches.insert(key.clone(), watch);
         state.requests.push_back(Request::Create(key.clone(), id));
         drop(state);
@@ -196,17 +206,26 @@ impl Watches {
         ids.clear();
         for (key, watch) in watches {
             *last_id += 1;
-            (watch.id, watch.after, watch.sent, watch.from, watch.deleted) = (*last_id, None, false, None, None);
+            watch.id = *last_id;
+            watch.after = None;
+            watch.sent = false;
+            watch.from = None;
+            watch.deleted = None;
             ids.insert(watch.id, key.clone());
-            let push = if doubted.as_ref() == Some(key) { VecDeque::push_front } else { VecDeque::push_back };
-            push(requests, Request::Create(key.clone(), watch.id));
+            let request = Request::Create(key.clone(), watch.id);
+            if doubted.as_ref() == Some(key) {
+                requests.push_front(request);
+            } else {
+                requests.push_back(request);
+            }
         }
     }
 
     /// etcd has created a watch at the revision `at`.
     pub(crate) fn started(&self, id: i64, at: Revision) {
         self.tell(id, |key, watch| {
-            let from = *watch.from.insert(watch.after.unwrap_or(at));
+            let from = watch.after.unwrap_or(at);
+            watch.from = Some(from);
             Notice::Covered { key: key.clone(), from, deleted: None }
         });
     }
@@ -218,7 +237,9 @@ impl Watches {
                 // With a prefix, it could not tell a later watcher which keys were deleted.
                 let last = if watch.scope == Scope::Key { &mut watch.deleted } else { &mut watch.from };
                 *last = Some(at).max(*last);
-                watch.unheard += u8::from(watch.watchers.is_empty());
+                if watch.watchers.is_empty() {
+                    watch.unheard += 1;
+                }
             }
             Notice::Changed { deleted }
         });
@@ -234,7 +255,8 @@ impl Watches {
         let mut state = self.lock();
         let Some(key) = state.ids.get(&id).cloned() else { return };
         let watch = state.watches.get_mut(&key).expect("an id is forgotten with its watch");
-        let (notice, watchers) = (update(&key, watch), watch.watchers.clone());
+        let notice = update(&key, watch);
+        let watchers = watch.watchers.clone();
         if watch.unheard > UNHEARD {
             state.surplus.push(id);
             state.forget(&key);
@@ -242,7 +264,9 @@ impl Watches {
             state.forget(&key);
         }
         drop(state);
-        watchers.into_iter().for_each(|watcher| watcher.tell(&notice));
+        for watcher in watchers {
+            watcher.tell(&notice);
+        }
     }
 }
 

@@ -93,7 +93,8 @@ impl DirectHandover {
 
     /// Draws a secret for a key that will be created. Returns `None` if the system has no random numbers.
     pub(crate) fn seal(self: &Arc<Self>, cluster: u64, key: &Key) -> Option<SealedKey> {
-        let (key, secret) = (KeyHash::new(cluster, key), Secret::new()?);
+        let key = KeyHash::new(cluster, key);
+        let secret = Secret::new()?;
         self.lock().own.insert(key, Vec::new());
         Some(SealedKey { exchange: self.clone(), key, secret })
     }
@@ -108,37 +109,43 @@ impl DirectHandover {
 
     /// Processes a datagram from anybody. Returns the news if it is a true receipt that was asked for.
     pub(super) fn receive(&self, bytes: &[u8], from: SocketAddr) -> Option<Notice> {
-        let taken = match Datagram::parse(bytes) {
+        let outcome = match Datagram::parse(bytes) {
             None => Err("malformed"),
-            Some(Datagram::Question(of)) => Err(self.answer(of, from)?),
-            Some(Datagram::Receipt(of, secret)) => self.take(of, &secret),
+            Some(Datagram::Question(of)) => self.answer(of, from).map(|()| None),
+            Some(Datagram::Receipt(of, secret)) => self.take(of, &secret).map(Some),
         };
-        taken.map_err(telemetry::datagram_refused).ok()
+        match outcome {
+            Ok(notice) => notice,
+            Err(reason) => {
+                telemetry::datagram_refused(reason);
+                None
+            }
+        }
     }
 
-    /// Answers if the holder has released, else keeps the question. Returns why not.
-    fn answer(&self, of: Use, from: SocketAddr) -> Option<&'static str> {
+    /// Answers if the holder has released, else keeps the question. Fails with the reason if it does neither.
+    fn answer(&self, of: Use, from: SocketAddr) -> Result<(), &'static str> {
         let mut tables = self.lock();
         let is_asked = |released: &&mut Released| released.of == of && released.at.elapsed() <= REMEMBERED;
         if let Some(released) = tables.released.iter_mut().rev().find(is_asked) {
             if released.answers == ANSWERS {
-                return Some("limit");
+                return Err("limit");
             }
             released.answers += 1;
             let secret = released.secret;
             drop(tables);
             self.send(&Datagram::Receipt(of, secret), from);
-            return None;
+            return Ok(());
         }
-        let Some(questions) = tables.own.get_mut(&of.key) else { return Some("unknown") };
+        let questions = tables.own.get_mut(&of.key).ok_or("unknown")?;
         if questions.contains(&(of.created, from)) {
-            return None;
+            return Ok(());
         }
         if questions.len() == QUESTIONS {
-            return Some("limit");
+            return Err("limit");
         }
         questions.push((of.created, from));
-        None
+        Ok(())
     }
 
     /// Accepts a receipt if its secret matches what etcd says.
@@ -167,14 +174,18 @@ impl DirectHandover {
         let count = tables.handed_over.iter().take_while(|(since, ..)| now - *since >= OVERDUE).count();
         let overdue = tables.handed_over.drain(..count).map(|(_, key, created)| (key, created)).collect();
         drop(tables);
-        again.into_iter().for_each(|(of, address)| self.send(&Datagram::Question(of), address));
+        for (of, address) in again {
+            self.send(&Datagram::Question(of), address);
+        }
         overdue
     }
 
     /// The keys could not be checked.
     pub(super) fn check_again(&self, keys: &[(Key, Revision)]) {
         let mut tables = self.lock();
-        keys.iter().for_each(|(key, created)| tables.check_later(key.clone(), *created));
+        for (key, created) in keys {
+            tables.check_later(key.clone(), *created);
+        }
     }
 
     /// If a datagram is lost, the hand-over takes the usual way through etcd.
@@ -225,7 +236,9 @@ impl SealedKey {
 
     /// The holder has released for good: sends the receipt to everybody who has asked.
     pub(crate) fn release(self, created: Revision) {
-        let (of, secret, now) = (Use { key: self.key, created }, self.secret, Instant::now());
+        let of = Use { key: self.key, created };
+        let secret = self.secret;
+        let now = Instant::now();
         let mut tables = self.exchange.lock();
         let Tables { own, released, .. } = &mut *tables;
         let questions = own.remove(&self.key);
@@ -236,7 +249,9 @@ impl SealedKey {
         }
         released.push_back(Released { at: now, of, secret, answers: asked.len() });
         drop(tables);
-        asked.into_iter().for_each(|from| self.exchange.send(&Datagram::Receipt(of, secret), from));
+        for from in asked {
+            self.exchange.send(&Datagram::Receipt(of, secret), from);
+        }
     }
 }
 

@@ -35,7 +35,8 @@ async fn receive(core: &Arc<Core>, exchange: &DirectHandover) {
         Ok(socket) => socket,
         Err(error) => return failed(&error).await,
     };
-    let (mut period, mut received) = (Instant::now(), 0);
+    let mut period = Instant::now();
+    let mut received = 0;
     // One byte more than a datagram may have, to see that it is too long.
     let mut bytes = [0; LENGTH + 1];
     loop {
@@ -43,10 +44,13 @@ async fn receive(core: &Arc<Core>, exchange: &DirectHandover) {
             Ok((length, from)) => exchange.receive(&bytes[..length], from),
             Err(error) => return failed(&error).await,
         };
-        receipt.and_then(|receipt| core.report(|places| places.engine.hear(&receipt)));
+        if let Some(receipt) = receipt {
+            core.report(|running| running.engine.hear(&receipt));
+        }
         received += 1;
         if period.elapsed() >= PERIOD {
-            (period, received) = (Instant::now(), 0);
+            period = Instant::now();
+            received = 0;
         } else if received == BUDGET {
             telemetry::datagram_refused("limit");
             sleep_until(period + PERIOD).await;

@@ -3,7 +3,7 @@
 //! A claim has one place at a time. If that is lost, it takes a new one at the back. Its spans, warnings and metrics are
 //! recorded here, in the caller's future.
 
-use std::mem::{replace, take};
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +37,9 @@ impl Claim {
         let waiting = Waiting::new(wish.rule.kind, wish.name.as_str(), session.identity());
         let place = session.core().take_over(&wish);
         let claim = Self { session: session.clone(), wish, place, lost: None, waiting };
-        claim.place.iter().for_each(|place| claim.waiting.under(&place.key));
+        if let Some(place) = &claim.place {
+            claim.waiting.under(&place.key);
+        }
         claim
     }
 
@@ -83,7 +85,8 @@ impl Claim {
         loop {
             let now = Instant::now();
             let left = until.saturating_duration_since(now).min(self.session.core().call_limit);
-            let pause = SHORTEST.max(left / replace(&mut share, 4));
+            let pause = SHORTEST.max(left / share);
+            share = 4;
             let next = if left < pause + SHORTEST { until } else { now + pause };
             match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
@@ -95,9 +98,8 @@ impl Claim {
                 }
                 (Err(_), None) => {}
                 (Err(_), Some(place)) => {
-                    self.session
-                        .core()
-                        .report_under(Some(&place.lease), |places| places.engine.hurry(place.id, &place.key));
+                    let core = self.session.core();
+                    core.report_under(Some(&place.lease), |running| running.engine.hurry(place.id, &place.key));
                 }
             }
         }
@@ -110,10 +112,16 @@ impl Claim {
             let has_news = |status: &Status| is_over(status) || status.ahead.is_some() || status.stray.is_some();
             place.wait(has_news).await;
             let mut status = place.status();
-            let (is_over, ahead, stray) = (is_over(&status), take(&mut status.ahead), take(&mut status.stray));
+            let is_over = is_over(&status);
+            let ahead = take(&mut status.ahead);
+            let stray = take(&mut status.stray);
             drop(status);
-            ahead.into_iter().for_each(|ahead| self.waiting.behind(ahead));
-            stray.into_iter().for_each(|stray| self.warn_of(*stray));
+            if let Some(ahead) = ahead {
+                self.waiting.behind(ahead);
+            }
+            if let Some(stray) = stray {
+                self.warn_of(*stray);
+            }
             if is_over {
                 return;
             }
@@ -124,7 +132,8 @@ impl Claim {
     pub(crate) fn into_hold(mut self) -> (Session, Arc<PlaceView>, FencingToken, Holding) {
         let place = self.place.clone().expect("it was granted");
         let Status { created, cause, .. } = *place.status();
-        let (key, token) = (String::from_utf8_lossy(&place.key), FencingToken(created.expect("a holder has a key")));
+        let key = String::from_utf8_lossy(&place.key);
+        let token = FencingToken(created.expect("a holder has a key"));
         // If a subscriber or a recorder panics here, the claim still gives the place up.
         if let Some(cause) = cause {
             self.waiting.handed_over(match cause {
@@ -150,13 +159,17 @@ impl Claim {
             self.waiting.again(self.wish.name.as_str(), lost, lease.id);
         }
         self.place = self.session.core().acquire(&lease, &self.wish);
-        self.place.iter().for_each(|place| self.waiting.under(&place.key));
+        if let Some(place) = &self.place {
+            self.waiting.under(&place.key);
+        }
         Ok(())
     }
 
     /// The whole queue waits until somebody deletes a key without a lease. Lists without values do not tell every lease.
     fn warn_of(&self, (key, created): (Key, Revision)) {
-        let (core, name, waiting) = (self.session.core().clone(), self.wish.name.clone(), self.waiting.clone());
+        let core = self.session.core().clone();
+        let name = self.wish.name.clone();
+        let waiting = self.waiting.clone();
         self.session.core().runtime.spawn(async move {
             let key = &*key;
             let read = core.closing.run_until_cancelled(core.read(|mut kv| async move { kv.get(key, None).await }));

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 
-use super::state::Places;
+use super::state::RunningEngine;
+use super::view::PlaceView;
 use crate::engine::messages::{Failure, Op, Reply, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
@@ -22,13 +23,12 @@ impl Core {
             let reply = match core.call(core.send(&request)).await {
                 // After a rewind, no reply counts while the watch stream of the former history may still report.
                 Ok(reply) if core.watches_this_history() => Some(reply),
-                failed => {
-                    let failure = Box::pin(core.judge(&request, failed.err().unwrap_or(CallError::TimedOut)));
-                    core.closing.run_until_cancelled(failure).await.map(Reply::Failed)
-                }
+                // Such a reply is as good as none.
+                Ok(_) => core.fail(&request, CallError::TimedOut).await,
+                Err(error) => core.fail(&request, error).await,
             };
             if let Some(reply) = reply {
-                core.report(|places| places.engine.replied(&request, reply));
+                core.report(|running| running.engine.replied(&request, reply));
             }
         });
     }
@@ -43,9 +43,17 @@ impl Core {
         request.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
     }
 
+    /// Returns the failure for the engine, or `None` if the session closes first.
+    async fn fail(self: &Arc<Self>, request: &Request, error: CallError) -> Option<Reply> {
+        // Boxed, because the task of every request would carry this future.
+        let failure = Box::pin(self.judge(request, error));
+        self.closing.run_until_cancelled(failure).await.map(Reply::Failed)
+    }
+
     /// Returns what an error means, when it is time for the next request.
     async fn judge(self: &Arc<Self>, request: &Request, error: CallError) -> Failure {
-        let (name, meaning) = (request.name.as_str(), error.verdict());
+        let name = request.name.as_str();
+        let meaning = error.verdict();
         tracing::debug!(name, ?error, ?meaning, "a request failed");
         let error = self.failed(error);
         let (failure, error) = match meaning {
@@ -59,27 +67,36 @@ impl Core {
                 Err(refusal) => (Failure::Never, refusal),
             },
         };
-        let place = self.report(|Places { engine, views, .. }| {
+        let place = self.report(|RunningEngine { engine, views, .. }| {
             engine.pass_turn(request);
             views.get(&request.place).cloned()
         });
         if let Some(place) = place.flatten().filter(|place| place.lease.id == request.config.lease) {
-            let mut status = place.status();
-            if status.ended.is_none() {
-                status.error = Some(Box::new(error.with_size(place.wish.value.len())));
-            }
-            // A key that etcd refuses to delete would block its queue for ever.
-            let stays =
-                matches!((&request.op, failure), (Op::Leave { fence: false, .. }, Failure::Never | Failure::Full));
-            if stays && status.refused.get_or_insert_with(|| Instant::now().into()).elapsed() > place.lease.ttl {
-                drop(status);
-                tracing::error!(name, lease = place.lease.id, "etcd refuses to release a key: giving the lease up");
-                place.lease.end(Loss::Expired);
-            }
+            note_failure(&place, request, failure, error);
         }
         if failure != Failure::Never || matches!(request.op, Op::Leave { .. }) {
             sleep(retry::delay(request.failures)).await;
         }
         failure
+    }
+}
+
+/// Keeps the error for the caller of a place. Gives the lease up if etcd has refused for one TTL to delete its key, which
+/// would block its queue for ever.
+fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: Error) {
+    let mut status = place.status();
+    if status.ended.is_none() {
+        status.error = Some(Box::new(error.with_size(place.wish.value.len())));
+    }
+    let key_stays = matches!((&request.op, failure), (Op::Leave { fence: false, .. }, Failure::Never | Failure::Full));
+    if !key_stays {
+        return;
+    }
+    let refused_since = **status.refused.get_or_insert_with(|| Instant::now().into());
+    drop(status);
+    if refused_since.elapsed() > place.lease.ttl {
+        let name = request.name.as_str();
+        tracing::error!(name, lease = place.lease.id, "etcd refuses to release a key: giving the lease up");
+        place.lease.end(Loss::Expired);
     }
 }

@@ -14,8 +14,9 @@ use crate::name::Key;
 use crate::session::direct::handover::Question;
 use crate::session::lease::Lease;
 
+/// The mutex of the engine, and the way to wake the task that sweeps.
 #[derive(Default)]
-pub(crate) struct Driver {
+pub(crate) struct DriverShared {
     pub(crate) state: Mutex<DriverState>,
     pub(crate) wake: Notify,
 }
@@ -23,7 +24,7 @@ pub(crate) struct Driver {
 #[derive(Default)]
 pub(crate) struct DriverState {
     /// From the first place under a lease until the end of that lease.
-    pub(crate) places: Option<Places>,
+    pub(crate) running: Option<RunningEngine>,
     /// The task will sweep without being woken.
     pub(crate) is_sweeping: bool,
     /// The keys that were left when the session was closed, and when they expire.
@@ -31,7 +32,7 @@ pub(crate) struct DriverState {
 }
 
 /// The engine of a lease, and those who wait for what it says.
-pub(crate) struct Places {
+pub(crate) struct RunningEngine {
     pub(crate) lease: Arc<Lease>,
     pub(crate) engine: Engine,
     pub(crate) views: HashMap<PlaceId, Arc<PlaceView>>,
@@ -40,7 +41,12 @@ pub(crate) struct Places {
     pub(crate) given_up: HashMap<Box<str>, VecDeque<Arc<PlaceView>>>,
 }
 
-impl Places {
+impl RunningEngine {
+    pub(super) fn new(lease: Arc<Lease>, engine: Engine) -> Self {
+        Self { lease, engine, views: HashMap::new(), questions: HashMap::new(), given_up: HashMap::new() }
+    }
+
+    /// Returns the keys that are left if the session was closed, and when etcd lets them expire.
     pub(crate) fn orphans(&self) -> Option<(Vec<Key>, Moment)> {
         let keys: Vec<_> = self.views.values().map(|place| place.key.clone()).collect();
         (self.lease.loss() == Some(Loss::Closed) && !keys.is_empty())

@@ -41,7 +41,7 @@ pub(crate) enum Progress {
     Granted,
 }
 
-/// The sum of all [`PlaceEvent`] about a place.
+/// The sum of all [events](PlaceEvent) about a place.
 #[derive(Default)]
 pub(crate) struct Status {
     pub(crate) progress: Progress,
@@ -57,9 +57,9 @@ pub(crate) struct Status {
     pub(crate) ahead: Option<u32>,
     pub(crate) stray: Option<Box<(Key, Revision)>>,
     pub(crate) cause: Option<Cause>,
-    /// For direct hand-over: the secret of its key, and whether it has told it.
+    /// For direct hand-over: the secret of its key.
     pub(crate) sealed: Option<Box<SealedKey>>,
-    pub(crate) gave: bool,
+    pub(crate) has_sent_receipt: bool,
     pub(crate) resignation: Resignation,
 }
 
@@ -77,31 +77,47 @@ impl Status {
     pub(crate) fn hear(&mut self, event: PlaceEvent) {
         match event {
             PlaceEvent::Entered { created, ahead } => {
-                (self.created, self.error) = (Some(created), None);
+                self.created = Some(created);
+                self.error = None;
                 self.ahead = ahead.and_then(|ahead| ahead.try_into().ok());
             }
             PlaceEvent::Queued => self.progress = self.progress.max(Progress::Queued),
             PlaceEvent::Behind => self.progress = self.progress.max(Progress::Behind),
             PlaceEvent::Stray(key, created) => self.stray = Some(Box::new((key, created))),
-            PlaceEvent::Granted(cause) => (self.progress, self.cause) = (Progress::Granted, self.cause.or(cause)),
+            PlaceEvent::Granted(cause) => {
+                self.progress = Progress::Granted;
+                self.cause = self.cause.or(cause);
+            }
             // A guard that exists goes on. A new one has to wait.
             PlaceEvent::Doubted => self.progress = Progress::Queued,
             PlaceEvent::Error(error) => self.error = Some(Box::new(error)),
             PlaceEvent::HandedOver => {
-                if let Some((sealed, created)) = self.sealed.take().zip(self.created) {
+                let sealed = self.sealed.take();
+                if let Some(sealed) = sealed
+                    && let Some(created) = self.created
+                {
                     // Nobody may find the guard valid once the receipt is on its way.
-                    (self.ended, self.gave) = (Some((End::Released, Moment::now())), true);
+                    self.ended = Some((End::Released, Moment::now()));
+                    self.has_sent_receipt = true;
                     sealed.release(created);
                 }
             }
-            PlaceEvent::Ended(end) => (self.ended, self.sealed) = (self.ended.or(Some((end, Moment::now()))), None),
+            PlaceEvent::Ended(end) => {
+                // The first reason counts.
+                self.ended.get_or_insert((end, Moment::now()));
+                // This forgets the questions about its key.
+                self.sealed = None;
+            }
             // By then, whoever got the receipt may have deleted the key.
             PlaceEvent::Left(_)
-                if self.gave && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= OVERDUE) =>
+                if self.has_sent_receipt && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= OVERDUE) =>
             {
                 self.deletion = Some(Deletion::Confirmed);
             }
-            PlaceEvent::Left(deletion) => (self.deletion, self.refused) = (self.deletion.or(Some(deletion)), None),
+            PlaceEvent::Left(deletion) => {
+                self.deletion = self.deletion.or(Some(deletion));
+                self.refused = None;
+            }
             PlaceEvent::Forgotten => self.is_forgotten = true,
         }
     }

@@ -25,8 +25,10 @@ pub(crate) struct KeyWriter {
     created: Revision,
     /// The revision of the last known write, or 0.
     modified: Revision,
-    /// The lease of the last write that was sent, and the one before that; 0 for none.
-    leases: [i64; 2],
+    /// The lease of the last write that was sent; 0 for none.
+    lease: i64,
+    /// The lease before that one; 0 for none.
+    earlier_lease: i64,
     /// A request may still be on its way.
     unsure: bool,
     /// etcd has refused a write for lack of space, and may have written all the same (etcd #16659).
@@ -46,6 +48,15 @@ pub(crate) enum Unwritten {
     Refused(Error),
 }
 
+/// What one request has achieved.
+enum Attempt {
+    /// This request or an earlier one has written the value.
+    Written,
+    /// The next request can write it.
+    Again,
+    Failed(Unwritten),
+}
+
 impl KeyWriter {
     /// A key that this session has not written yet.
     pub(crate) fn new(key: String) -> Self {
@@ -54,12 +65,13 @@ impl KeyWriter {
 
     /// A key that the session created at this revision, on this lease.
     pub(crate) fn existing(key: String, created: Revision, lease: i64) -> Self {
-        Self { key, created, modified: created, leases: [lease, 0], unsure: false, may_exist: false }
+        Self { key, created, modified: created, lease, earlier_lease: 0, unsure: false, may_exist: false }
     }
 
     /// Takes what somebody else has written to the same key for the last write, so that the next one overwrites it.
     pub(crate) fn adopt(&mut self, written: &KeyValue) {
-        (self.created, self.modified) = (written.create_revision(), written.mod_revision());
+        self.created = written.create_revision();
+        self.modified = written.mod_revision();
     }
 
     pub(crate) fn key(&self) -> &str {
@@ -77,56 +89,26 @@ impl KeyWriter {
 
     /// Writes `value` on `lease`. Retries after errors that can pass, as long as the lease lives.
     pub(crate) async fn write(&mut self, core: &Arc<Core>, lease: &Arc<Lease>, value: &[u8]) -> Result<(), Unwritten> {
-        if self.leases[0] != lease.id {
-            self.leases = [lease.id, self.leases[0]];
+        if self.lease != lease.id {
+            self.earlier_lease = self.lease;
+            self.lease = lease.id;
         }
         let mut delays = retry::delays();
         while lease.loss().is_none() {
-            let unsure = replace(&mut self.unsure, true);
-            let written = match self.send(core, lease, value).await {
-                Ok(reply) => {
-                    self.unsure = unsure;
-                    self.account(core, lease, &reply, value).await
-                }
-                Err(error) => Err(error),
-            };
-            match written {
-                Ok(Ok(true)) => {
+            match self.attempt(core, lease, value).await {
+                Attempt::Written => {
                     if self.modified != self.created {
                         core.remember_change(lease, &self.key, self.modified);
                     }
                     return Ok(());
                 }
-                Ok(Ok(false)) => {}
-                Ok(Err(unwritten)) => {
+                Attempt::Again => {}
+                Attempt::Failed(unwritten) => {
                     if let Unwritten::Taken(other) = &unwritten {
                         core.remember_change(lease, &self.key, other.mod_revision());
                     }
                     return Err(unwritten);
                 }
-                Err(error) => match error.verdict() {
-                    Verdict::Unknown => {}
-                    passing => {
-                        self.unsure = unsure;
-                        match passing {
-                            Verdict::Never => {
-                                return Err(Unwritten::Refused(core.failed(error).with_size(value.len())));
-                            }
-                            Verdict::NoLease => {
-                                core.doubt_lease();
-                                return Err(Unwritten::NoLease);
-                            }
-                            Verdict::Reauthenticate => core.reauthenticate().await.map_err(Unwritten::Refused)?,
-                            // Somebody has to make space first, as for a lock.
-                            Verdict::Exhausted => {
-                                self.may_exist = true;
-                                let error = core.failed(error);
-                                tracing::debug!(key = self.key, %error, "a key cannot be written yet");
-                            }
-                            Verdict::Again | Verdict::Unknown => {}
-                        }
-                    }
-                },
             }
             tokio::select! {
                 () = lease.over() => {}
@@ -134,6 +116,45 @@ impl KeyWriter {
             }
         }
         Err(Unwritten::NoLease)
+    }
+
+    /// Sends one write, and accounts for its reply or its error.
+    async fn attempt(&mut self, core: &Core, lease: &Lease, value: &[u8]) -> Attempt {
+        // The future may be dropped while the request is on its way.
+        let was_unsure = replace(&mut self.unsure, true);
+        let error = match self.send(core, lease, value).await {
+            Ok(reply) => {
+                self.unsure = was_unsure;
+                match self.account(core, lease, &reply, value).await {
+                    Ok(attempt) => return attempt,
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+        let verdict = error.verdict();
+        if verdict != Verdict::Unknown {
+            self.unsure = was_unsure;
+        }
+        match verdict {
+            Verdict::Again | Verdict::Unknown => Attempt::Again,
+            Verdict::Never => Attempt::Failed(Unwritten::Refused(core.failed(error).with_size(value.len()))),
+            Verdict::NoLease => {
+                core.doubt_lease();
+                Attempt::Failed(Unwritten::NoLease)
+            }
+            Verdict::Reauthenticate => match core.reauthenticate().await {
+                Ok(()) => Attempt::Again,
+                Err(refusal) => Attempt::Failed(Unwritten::Refused(refusal)),
+            },
+            // Somebody has to make space first, as for a lock.
+            Verdict::Exhausted => {
+                self.may_exist = true;
+                let error = core.failed(error);
+                tracing::debug!(key = self.key, %error, "a key cannot be written yet");
+                Attempt::Again
+            }
+        }
     }
 
     async fn send(&self, core: &Core, lease: &Lease, value: &[u8]) -> Result<TxnResponse, CallError> {
@@ -149,43 +170,47 @@ impl KeyWriter {
         core.call(kv.txn(Txn::new().when(conditions).and_then([put]).or_else([own, fence]))).await
     }
 
-    /// Returns whether this request or an earlier one has written the value. If not, the next request can write it.
+    /// Takes over what the reply to a write says about the key and the fence. Fails if a missing fence cannot be written.
     async fn account(
         &mut self,
         core: &Core,
         lease: &Lease,
         reply: &TxnResponse,
         value: &[u8],
-    ) -> Result<Result<bool, Unwritten>, CallError> {
+    ) -> Result<Attempt, CallError> {
         if reply.succeeded() {
             self.may_exist = false;
             self.modified = reply.header().map_or(0, |header| header.revision());
             if self.created == 0 {
                 self.created = self.modified;
             }
-            return Ok(Ok(true));
+            return Ok(Attempt::Written);
         }
         let mut found = found(reply);
-        let (own, fence) = (found.next().flatten(), found.next().flatten());
+        let own = found.next().flatten();
+        let fence = found.next().flatten();
         match fence {
             Some(fence) => lease.learn_fence(fence.mod_revision()),
             None => {
                 core.rewrite_fence(lease).await?;
             }
         }
-        let (created, modified) = (replace(&mut self.created, 0), replace(&mut self.modified, 0));
-        let is_ours = |own: &KeyValue| self.leases.contains(&lease_of(own)) && lease_of(own) != 0;
+        let created = replace(&mut self.created, 0);
+        let modified = replace(&mut self.modified, 0);
+        let is_ours = |own: &KeyValue| [self.lease, self.earlier_lease].contains(&lease_of(own)) && lease_of(own) != 0;
         Ok(match own {
             // The key does not exist yet. Only the fence had changed.
-            None if modified == 0 => Ok(false),
-            None => Err(Unwritten::Deleted),
-            Some(own) if own.mod_revision() != modified && !is_ours(&own) => Err(Unwritten::Taken(own)),
+            None if modified == 0 => Attempt::Again,
+            None => Attempt::Failed(Unwritten::Deleted),
+            Some(own) if own.mod_revision() != modified && !is_ours(&own) => Attempt::Failed(Unwritten::Taken(own)),
             // The key was deleted and created again.
-            Some(own) if created != 0 && own.create_revision() != created => Err(Unwritten::Deleted),
+            Some(own) if created != 0 && own.create_revision() != created => Attempt::Failed(Unwritten::Deleted),
             Some(own) => {
-                (self.created, self.modified) = (own.create_revision(), own.mod_revision());
+                self.created = own.create_revision();
+                self.modified = own.mod_revision();
                 // Without a request on its way, another owner of the key wrote this, and will delete it.
-                Ok((self.unsure || self.may_exist) && lease_of(&own) == lease.id && own.value() == value)
+                let is_written = (self.unsure || self.may_exist) && lease_of(&own) == lease.id && own.value() == value;
+                if is_written { Attempt::Written } else { Attempt::Again }
             }
         })
     }
@@ -197,8 +222,11 @@ impl KeyWriter {
         if self.created == 0 && !self.unsure && !self.may_exist {
             return Ok(true);
         }
-        let (mut delays, mut may_fence, begun) = (retry::delays(), true, Instant::now());
-        let (mut on, earlier) = (lease.id, self.leases[1]);
+        let mut delays = retry::delays();
+        let mut may_fence = true;
+        let begun = Instant::now();
+        let mut on = lease.id;
+        let earlier = self.earlier_lease;
         loop {
             // If the answer to a write was lost, we do not know the revision of the key. And if that write is still on
             // its way, it must not create the key again: the new fence key prevents that.
@@ -214,7 +242,8 @@ impl KeyWriter {
             let find = TxnOp::get(self.key.as_str(), Some(GetOptions::new().with_keys_only()));
             let otherwise: Vec<_> = [find].into_iter().chain(fence).collect();
             let txn = Txn::new().when([stands]).and_then(ops).or_else(otherwise);
-            let (mut kv, known) = (core.kv.clone(), lease.fence());
+            let mut kv = core.kv.clone();
+            let known = lease.fence();
             match core.call(kv.txn(txn)).await {
                 Ok(reply) => {
                     let at = reply.header().map_or(0, |header| header.revision());
@@ -233,7 +262,9 @@ impl KeyWriter {
                 }
                 Err(error) => match error.verdict() {
                     Verdict::NoLease => return Ok(true),
-                    Verdict::Reauthenticate => drop(core.reauthenticate().await),
+                    Verdict::Reauthenticate => {
+                        let _ = core.reauthenticate().await;
+                    }
                     Verdict::Unknown => self.unsure = true,
                     Verdict::Never if begun.elapsed() > lease.ttl => return Err(core.failed(error)),
                     Verdict::Exhausted | Verdict::Never => may_fence = false,

@@ -21,13 +21,17 @@ static TURNS: Semaphore = Semaphore::const_new(OPENING);
 impl Renewer {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
     pub(crate) async fn first_grant(&self, patience: Option<Duration>) -> Result<Arc<Lease>> {
-        let (asked, opening) = (Instant::now(), Opening::begin(&self.requests.endpoints, patience));
-        let (mut begun, mut earlier, mut delays) = (None, None, retry::delays());
+        let asked = Instant::now();
+        let opening = Opening::begin(&self.requests.endpoints, patience);
+        let mut begun = None;
+        let mut earlier = None;
+        let mut delays = retry::delays();
         loop {
             let turn = TURNS.acquire().await.expect("it is never closed");
             // Waiting for a turn does not count against etcd's time limit, but it counts against `patience`.
             let started = *begun.get_or_insert_with(|| if patience.is_some() { asked } else { Instant::now() });
-            let (connect, answer) = (patience.unwrap_or(CONNECT_LIMIT), patience.unwrap_or(CALL_LIMIT));
+            let connect = patience.unwrap_or(CONNECT_LIMIT);
+            let answer = patience.unwrap_or(CALL_LIMIT);
             let remaining = answer.saturating_sub(started.elapsed()).max(Duration::from_millis(100));
             let error = match self.grant(remaining.min(self.core.call_limit)).await {
                 Ok(lease) => return Ok(lease),

@@ -24,7 +24,7 @@ use crate::{retry, telemetry};
 use etcd_client::Error;
 
 /// Why a stream has ended.
-enum End {
+enum StreamEnd {
     Lost(Loss),
     /// Another stream is ahead.
     Overtaken,
@@ -50,8 +50,8 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
             () = nap(left) => None,
         };
         match ended {
-            Some(End::Lost(loss)) => return loss,
-            Some(End::Broken { why, renewed }) => {
+            Some(StreamEnd::Lost(loss)) => return loss,
+            Some(StreamEnd::Broken { why, renewed }) => {
                 telemetry::renewal_failed();
                 tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
                 failure.set(Some(why));
@@ -59,13 +59,13 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
                     pauses.reset();
                 }
                 let pause = pauses.next();
-                let again: BoxFuture<'_, End> = Box::pin(async move {
+                let again: BoxFuture<'_, StreamEnd> = Box::pin(async move {
                     sleep(pause).await;
                     stream(core, requests, lease, failure).await
                 });
                 streams.push(again);
             }
-            Some(End::Overtaken) => {}
+            Some(StreamEnd::Overtaken) => {}
             None if silence.is_some_and(|silence| silence <= Moment::now()) => {
                 streams.push(stream(core, requests, lease, failure).boxed())
             }
@@ -74,14 +74,14 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
     }
 }
 
-async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> End {
+async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> StreamEnd {
     let mut client = requests.client.lease_client();
     let mut last = Moment::now();
     let mut unanswered = VecDeque::from([last]);
     // Returns with the first reply.
     let opened = timeout(times::patience(lease.ttl), client.keep_alive(lease.id)).await;
     let (mut renewals, mut replies) = match opened {
-        Err(_) => return End::Broken { why: "no reply in time".to_owned(), renewed: false },
+        Err(_) => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
         Ok(Err(error)) => return broken(core, requests, lease, error, false).await,
         Ok(Ok(stream)) => stream,
     };
@@ -89,7 +89,7 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
     let mut share = fastrand::f64();
     loop {
         let Some(sent) = unanswered.pop_front() else {
-            return End::Broken { why: "more replies than renewals".to_owned(), renewed: true };
+            return StreamEnd::Broken { why: "more replies than renewals".to_owned(), renewed: true };
         };
         telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
         lease.renewed(sent);
@@ -99,14 +99,14 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
         }
         loop {
             if lease.sent() > *unanswered.front().unwrap_or(&sent) {
-                return End::Overtaken;
+                return StreamEnd::Overtaken;
             }
             let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
             tokio::select! {
                 reply = replies.message() => match reply {
                     Err(error) => return broken(core, requests, lease, error, true).await,
-                    Ok(None) => return End::Broken { why: "the stream ended".to_owned(), renewed: true },
-                    Ok(Some(reply)) if reply.ttl() <= 0 => return End::Lost(Loss::Revoked),
+                    Ok(None) => return StreamEnd::Broken { why: "the stream ended".to_owned(), renewed: true },
+                    Ok(Some(reply)) if reply.ttl() <= 0 => return StreamEnd::Lost(Loss::Revoked),
                     Ok(Some(_)) => break,
                 },
                 () = nap(due.since(Moment::now())) => if Moment::now() < due {
@@ -114,7 +114,8 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
                 },
                 () = core.renew_now.notified(), if unanswered.is_empty() => {}
             }
-            (last, share) = (Moment::now(), 1.0);
+            last = Moment::now();
+            share = 1.0;
             unanswered.push_back(last);
             if let Err(error) = renewals.keep_alive().await {
                 return broken(core, requests, lease, error, true).await;
@@ -123,9 +124,9 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
     }
 }
 
-async fn broken(core: &Core, requests: &Requests, lease: &Lease, error: Error, renewed: bool) -> End {
+async fn broken(core: &Core, requests: &Requests, lease: &Lease, error: Error, renewed: bool) -> StreamEnd {
     match verdict(&error) {
-        Verdict::NoLease => return End::Lost(why_unknown(core, lease).await),
+        Verdict::NoLease => return StreamEnd::Lost(why_unknown(core, lease).await),
         Verdict::Reauthenticate => {
             // One member may not answer. Another one can still renew the lease. A slow login goes on meanwhile.
             let requests = requests.clone();
@@ -134,12 +135,12 @@ async fn broken(core: &Core, requests: &Requests, lease: &Lease, error: Error, r
         }
         // Another attempt may pass: an operator can give the permission back.
         Verdict::Never if lease.refused() => {
-            let (lease, left) = (lease.id, lease.deadline().remaining());
-            tracing::warn!(lease, error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
+            let left = lease.deadline().remaining();
+            tracing::warn!(lease = lease.id, error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
         }
         _ => {}
     }
-    End::Broken { why: explain(&error), renewed }
+    StreamEnd::Broken { why: explain(&error), renewed }
 }
 
 /// Returns why etcd does not know the lease on a new stream: an operator has revoked it, or the history was rewound. A

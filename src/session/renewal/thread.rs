@@ -44,7 +44,8 @@ impl Isolation {
             return thread.join().map_or_else(|panic| resume_unwind(panic), |()| Err(Error::Closed));
         };
         opened?;
-        let (here, ends) = (core.clone(), core.closing.clone().drop_guard());
+        let here = core.clone();
+        let ends = core.closing.clone().drop_guard();
         tokio::spawn(async move {
             here.closing().await;
             drop(ends);
@@ -55,7 +56,10 @@ impl Isolation {
     fn keep(self, core: Arc<Core>, opened: oneshot::Sender<Result<()>>, patience: Option<Duration>) {
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
-            Err(error) => return drop(opened.send(Err(unusable(error)))),
+            Err(error) => {
+                let _ = opened.send(Err(unusable(error)));
+                return;
+            }
         };
         let renewer = runtime.block_on(async {
             match self.open(core.clone(), patience).await {
@@ -81,7 +85,7 @@ impl Isolation {
     }
 
     async fn open(self, core: Arc<Core>, patience: Option<Duration>) -> Result<(Renewer, Arc<Lease>)> {
-        // A renewal has little time for each attempt. The keeper logs in by itself, and lets a slow login go on.
+        // A renewal has little time for each attempt. The renewer logs in by itself, and lets a slow login go on.
         let change = |options: ConnectOptions| options.with_auto_token_refresh(false);
         let connected = match (self, &core.requests.reach) {
             (Self::To(target), _) => target.connect(OPTION, patience, change).await?,

@@ -52,7 +52,8 @@ impl ListWatch {
             self.signal.changed.notified().await;
             self.due = true;
         }
-        let (key, scope) = (&self.key, self.scope);
+        let key = &self.key;
+        let scope = self.scope;
         let options = || match scope {
             Scope::Key => GetOptions::new(),
             Scope::Deletions | Scope::Prefix => GetOptions::new().with_prefix(),
@@ -73,9 +74,7 @@ impl ListWatch {
             sleep(self.delays.next()).await;
         }
     }
-}
 
-impl ListWatch {
     /// Lets the next call read, whether or not anything has changed.
     pub(crate) fn read_again(&mut self) {
         self.due = true;

@@ -51,7 +51,7 @@ async fn keep(core: &Arc<Core>) {
                 let opened = Instant::now();
                 let rewound = async {
                     if !was_first {
-                        core.report(|places| places.engine.interrupted());
+                        core.report(|running| running.engine.interrupted());
                         tokio::select! {
                             () = core.doubt_history() => {}
                             () = epoch.over() => {}
@@ -65,7 +65,7 @@ async fn keep(core: &Arc<Core>) {
                     why = stream.serve(core) => why,
                 };
                 core.watches.broken();
-                core.report(|places| places.engine.interrupted());
+                core.report(|running| running.engine.interrupted());
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
                 // A rewind shows that etcd answers again, so the back-off starts anew.

@@ -128,7 +128,9 @@ impl Leases {
 
     /// A new leader gives every lease its full TTL, and more.
     pub(crate) fn extend(&mut self, now: Time) {
-        self.all.values_mut().for_each(|lease| lease.refresh(now + EXTENSION));
+        for lease in self.all.values_mut() {
+            lease.refresh(now + EXTENSION);
+        }
     }
 
     /// Those that a snapshot of `revision` contains.

@@ -49,7 +49,9 @@ impl Model {
     }
 
     pub(crate) fn status(&self) -> PbStatusResponse {
-        let (version, leader, raft_term) = (VERSION.to_owned(), MEMBER, self.term);
+        let version = VERSION.to_owned();
+        let leader = MEMBER;
+        let raft_term = self.term;
         PbStatusResponse { header: self.header_now(), version, leader, raft_term, ..PbStatusResponse::default() }
     }
 
@@ -145,7 +147,11 @@ impl Model {
             return false;
         }
         let keys = self.keys_of(id);
-        self.write(|write| keys.iter().for_each(|key| drop(write.delete(Span::new(key, &[])))));
+        self.write(|write| {
+            for key in &keys {
+                write.delete(Span::new(key, &[]));
+            }
+        });
         self.leases.end(id, self.store.revision)
     }
 
@@ -159,7 +165,8 @@ impl Model {
     }
 
     pub(crate) fn time_to_live(&self, request: &PbLeaseTimeToLiveRequest, now: Time) -> PbLeaseTimeToLiveResponse {
-        let (header, id) = (self.header_now(), request.id);
+        let header = self.header_now();
+        let id = request.id;
         let Some((lease, ttl)) = self.leases.get(id).zip(self.leases.remaining(id, now)) else {
             return PbLeaseTimeToLiveResponse { header, id, ttl: -1, ..PbLeaseTimeToLiveResponse::default() };
         };
@@ -219,7 +226,9 @@ impl Model {
     pub(crate) fn wipe(&mut self) {
         self.watches.reset();
         let store = Store { hides_leases: self.store.hides_leases, ..Store::new() };
-        (self.store, self.leases, self.term) = (store, Leases::default(), 1);
+        self.store = store;
+        self.leases = Leases::default();
+        self.term = 1;
         self.cluster += 1;
     }
 }

@@ -141,7 +141,9 @@ impl Line {
             tokio::select! {
                 () = answer => {}
                 () = replies.closed() => {}
-                () = self.breaks() => drop(replies.send(Err(broken()))),
+                () = self.breaks() => {
+                    let _ = replies.send(Err(broken()));
+                }
             }
         });
         first_reply(stream).await
@@ -193,7 +195,9 @@ impl Line {
                 () = hear => {}
                 () = tell => {}
                 () = replies.closed() => {}
-                () = self.breaks() => drop(replies.send(Err(broken()))),
+                () = self.breaks() => {
+                    let _ = replies.send(Err(broken()));
+                }
             }
             self.server.close_stream(id);
         });

@@ -60,8 +60,11 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Status> {
-        let is_free = !self.deletes.iter().any(|span| span.contains(key)) && self.puts.insert(key);
-        is_free.then_some(()).ok_or_else(|| Status::invalid_argument("etcdserver: duplicate key given in txn request"))
+        if self.deletes.iter().any(|span| span.contains(key)) || self.puts.contains(key) {
+            return Err(Status::invalid_argument("etcdserver: duplicate key given in txn request"));
+        }
+        self.puts.insert(key);
+        Ok(())
     }
 }
 
@@ -80,9 +83,11 @@ fn writes(ops: &[PbTxnRequestOp]) -> Result<Writes<'_>, Status> {
     }
     for op in ops() {
         if let PbTxnOpRequest::RequestTxn(txn) = op {
-            let (then, otherwise) = (writes(&txn.success)?, writes(&txn.failure)?);
-            then.puts.iter().try_for_each(|key| all.put(key))?;
-            otherwise.puts.difference(&then.puts).try_for_each(|key| all.put(key))?;
+            let then = writes(&txn.success)?;
+            let otherwise = writes(&txn.failure)?;
+            for key in then.puts.union(&otherwise.puts) {
+                all.put(key)?;
+            }
             all.deletes.extend(then.deletes.into_iter().chain(otherwise.deletes));
         }
     }

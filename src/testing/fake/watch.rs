@@ -153,14 +153,16 @@ impl Watches {
         for (stream, id, watch) in each(&mut self.streams).filter(|(.., watch)| watch.progress == Progress::Behind) {
             if watch.next < store.compacted {
                 watch.progress = Progress::Compacted;
-                let (header, compact_revision) = (header(0), store.compacted);
+                let header = header(0);
+                let compact_revision = store.compacted;
                 let reply =
                     PbWatchResponse { header, watch_id: id, canceled: true, compact_revision, ..Default::default() };
                 self.told.push((stream, reply));
                 continue;
             }
             let events = watch.events(store.since(watch.next));
-            (watch.next, watch.progress) = (store.revision + 1, Progress::Synced);
+            watch.next = store.revision + 1;
+            watch.progress = Progress::Synced;
             self.told.extend(tell(stream, id, events, store.revision));
         }
     }
