@@ -230,7 +230,7 @@ impl World {
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
         let session = &mut self.sessions[s];
         let Some(engine) = &mut session.engine else { return };
-        let fence = engine.fence(0);
+        let fence = engine.fence();
         let mut own = self.etcd.store.live.values().filter(|record| record.lease == session.lease);
         if own.any(|record| match record.key[0] {
             b'~' => record.modified < fence,
