@@ -32,6 +32,8 @@ const SPREAD: [usize; 2] = [1, 32];
 const GO_QUEUED: usize = 5_000;
 /// The TTL of a leader that is killed, in seconds.
 pub const FAILOVER_TTL: u64 = 5;
+/// How long etcd is frozen, in seconds.
+pub const OUTAGE: u64 = 8;
 
 /// One thing that everybody measures.
 pub struct Case {
@@ -400,11 +402,11 @@ fn outage() -> Case {
     Case {
         id: "outage".into(),
         row: "outage",
-        title: "5,000 waiters on one session, after etcd was frozen for 8 s".into(),
+        title: format!("5,000 waiters on one session, after etcd was frozen for {OUTAGE} s"),
         places: vec![Place::Memory],
         floor: None,
         ring: None,
-        tenure: "queue --waiters 5000 --ttl 12 --outage 8000ms".into(),
+        tenure: format!("queue --waiters 5000 --ttl 12 --outage {}ms", OUTAGE * 1_000),
         direct: None,
         go: None,
         others: None,

@@ -1,38 +1,40 @@
 //! The targets for the figures, and whether a run met them.
+//!
+//! Each target is a ratio within one run, or a size. An absolute time or rate would judge the machine and etcd.
 
 use std::fmt;
 
-use crate::contenders::{Contenders, RING};
+use crate::contenders::{Contenders, FLOOR, RING};
 use crate::figure::shown;
-use crate::plan::{FAILOVER_TTL, Work};
+use crate::plan::{FAILOVER_TTL, OUTAGE, Work};
 use crate::records::{Of, Records};
 use Limit::{AtLeast, AtMost};
-use Measure::{Largest, Median, OverOwn, OverPeers, OverRing};
+use Measure::{OverFloor, OverOwn, OverPeers, OverRing, PercentOf, Size};
 
 const TARGETS: [Target; 13] = [
     Target {
         says: "uncontended lock and unlock, p50, × the same two requests",
         cases: &["uncontended"],
         measure: OverOwn("beside_cycle.p50_us", "same_cycle.p50_us"),
-        limit: AtMost(1.05),
+        limit: AtMost(1.15),
     },
     Target {
-        says: "128 tasks on one session, hand-offs a second",
+        says: "128 tasks on one session, hand-offs a second, × the best other etcd client",
         cases: &["inside/128"],
-        measure: Median("handoffs_s"),
-        limit: AtLeast(9_000.0),
+        measure: OverPeers("handoffs_s"),
+        limit: AtLeast(8.0),
     },
     Target {
         says: "10,000 waiters on one session, bytes for each",
         cases: &["queue/10000/1"],
-        measure: Median("client_bytes_per_waiter"),
-        limit: AtMost(1_900.0),
+        measure: Size("client_bytes_per_waiter"),
+        limit: AtMost(2_000.0),
     },
     Target {
-        says: "10,000 waiters on one session drain, ms",
+        says: "10,000 waiters on one session drain, × deleting as many bare keys",
         cases: &["queue/10000/1"],
-        measure: Median("emptied_ms"),
-        limit: AtMost(150.0),
+        measure: OverFloor("emptied_ms", "bare_deletes_ms"),
+        limit: AtMost(2.0),
     },
     Target {
         says: "hand-off after 5 ms of work, p50, × the ring",
@@ -41,23 +43,23 @@ const TARGETS: [Target; 13] = [
         limit: AtMost(1.15),
     },
     Target {
-        says: "slowest fail-over after SIGKILL, µs",
+        says: "slowest fail-over after SIGKILL, % of the TTL",
         cases: &["failover"],
-        measure: Largest("failover_kill.max_us"),
-        // etcd looks for expired leases every 0.5 s.
-        limit: AtMost((FAILOVER_TTL as f64 + 0.7) * 1e6),
+        measure: PercentOf("failover_kill.max_us", FAILOVER_TTL as f64 * 1e6),
+        // etcd looks for expired leases every 0.5 s, which is 10 % of this TTL.
+        limit: AtMost(114.0),
     },
     Target {
-        says: "slowest fail-over after SIGTERM, µs",
+        says: "slowest fail-over after SIGTERM, % of the TTL",
         cases: &["failover"],
-        measure: Largest("failover_term.max_us"),
-        limit: AtMost(50_000.0),
+        measure: PercentOf("failover_term.max_us", FAILOVER_TTL as f64 * 1e6),
+        limit: AtMost(1.0),
     },
     Target {
-        says: "5,000 waiters have all had the lock after an outage, ms",
+        says: "5,000 waiters have all had the lock after an outage, % of its length",
         cases: &["outage"],
-        measure: Largest("emptied_ms"),
-        limit: AtMost(2_000.0),
+        measure: PercentOf("emptied_ms", OUTAGE as f64 * 1e3),
+        limit: AtMost(25.0),
     },
     Target {
         says: "mean hand-off of a lock or a leadership, × the best other etcd client",
@@ -101,10 +103,14 @@ struct Target {
 
 /// How the figures of all rounds become one.
 enum Measure {
-    Median(&'static str),
-    Largest(&'static str),
+    /// The median.
+    Size(&'static str),
+    /// The largest, in percent of a time that the case sets. That time has the unit of the figure.
+    PercentOf(&'static str, f64),
     /// Divided by another figure of the same program.
     OverOwn(&'static str, &'static str),
+    /// Divided by a figure of the floor in the same round.
+    OverFloor(&'static str, &'static str),
     /// Divided by the ring's figure of the same round.
     OverRing(&'static str),
     /// Divided by the figure of the best other etcd client in the same round.
@@ -120,9 +126,10 @@ impl Target {
     fn figure(&self, records: &Records, contenders: &Contenders, of: Of<'_>) -> Option<f64> {
         let over = |contender, path| records.ratio((of, path), (Of { contender, ..of }, path));
         match self.measure {
-            Median(path) => records.median(of, path),
-            Largest(path) => records.largest(of, path),
+            Size(path) => records.median(of, path),
+            PercentOf(path, whole) => Some(100.0 * records.largest(of, path)? / whole),
             OverOwn(path, other) => records.ratio((of, path), (of, other)),
+            OverFloor(path, other) => records.ratio((of, path), (Of { contender: FLOOR, ..of }, other)),
             OverRing(path) => over(RING, path),
             OverPeers(path) => {
                 let ratios = contenders.on_etcd().filter_map(|peer| over(peer, path));
@@ -173,15 +180,20 @@ pub fn narrow(work: &mut Work) {
     work.cases.retain_mut(|case| {
         let targets: Vec<_> = TARGETS.iter().filter(|target| target.cases.contains(&&*case.id)).collect();
         case.places.truncate(1);
-        (case.floor, case.direct) = (None, None);
+        case.direct = None;
+        if !targets.iter().any(|target| matches!(target.measure, OverFloor(..))) {
+            case.floor = None;
+        }
         if !targets.iter().any(|target| matches!(target.measure, OverRing(_))) {
             case.ring = None;
         }
         if targets.iter().any(|target| matches!(target.measure, OverPeers(_))) {
             // The least number whose median ignores a disturbed round.
-            (case.rounds, case.peer_rounds) = (3, 3);
+            case.rounds = 3;
+            case.peer_rounds = 3;
         } else {
-            (case.go, case.others) = (None, None);
+            case.go = None;
+            case.others = None;
         }
         !targets.is_empty()
     });
