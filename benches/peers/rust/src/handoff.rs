@@ -92,7 +92,8 @@ pub async fn run<S: Session>(flags: &Handoff, sessions: Vec<S>, turns: Turns, re
 
 async fn contend<S: Session>(mut session: S, shared: Arc<Shared>) -> Result<S> {
     let measured = || shared.measured.lock().unwrap_or_else(PoisonError::into_inner);
-    let (warmup, cycles) = (shared.flags.unmeasured(), shared.flags.cycles);
+    let warmup = shared.flags.unmeasured();
+    let cycles = shared.flags.cycles;
     let mut taken = shared.taken.subscribe();
     while !shared.stop.load(SeqCst) {
         let asked = Instant::now();

@@ -68,7 +68,8 @@ pub async fn main(peer: Peer, run: impl AsyncFnOnce(&Command, &mut Report) -> Re
         }
         Err(error) => error.exit(),
     };
-    let (started, clock) = (SystemTime::now(), Instant::now());
+    let started = SystemTime::now();
+    let clock = Instant::now();
     let mut report = Report::default();
     if let Err(error) = run(&command, &mut report).await {
         eprintln!("{} {}: {error:#}", peer.name, command.name());

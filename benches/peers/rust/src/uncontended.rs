@@ -6,7 +6,9 @@ use crate::{Probe, Report, Result, Sample, Session, Uncontended, unique};
 
 pub async fn run(flags: &Uncontended, mut session: impl Session, report: &mut Report) -> Result<()> {
     let name = unique("uncontended");
-    let (mut lock, mut unlock, mut cycle) = (Sample::default(), Sample::default(), Sample::default());
+    let mut lock = Sample::default();
+    let mut unlock = Sample::default();
+    let mut cycle = Sample::default();
     let mut before = Probe::take(&flags.settings).await?;
     for i in 0..flags.warmup + flags.n {
         if i == flags.warmup {

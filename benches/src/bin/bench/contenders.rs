@@ -30,7 +30,8 @@ pub struct Contenders {
 impl Contenders {
     pub fn find(list: Option<&Path>, baseline: Option<PathBuf>) -> Result<Self> {
         let ours = env::current_exe()?.with_file_name("contender");
-        let (mut peers, mut missing) = (Vec::new(), Vec::new());
+        let mut peers = Vec::new();
+        let mut missing = Vec::new();
         if let Some(program) = baseline {
             ensure!(program.is_file(), "the baseline {} is no file", program.display());
             peers.push((BASELINE.to_owned(), program));

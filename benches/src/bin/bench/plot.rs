@@ -153,7 +153,8 @@ impl Plot {
         let (chart_area, foot) = area.split_vertically(SIZE.1 - 22);
         foot.draw(&Text::new(machine.to_string(), (12, 2), font(11)))?;
         let values = || self.lines.iter().flat_map(|line| &line.points).map(|(_, y)| *y);
-        let (low, high) = (values().fold(f64::MAX, f64::min) / 1.5, values().fold(f64::MIN, f64::max) * 1.5);
+        let low = values().fold(f64::MAX, f64::min) / 1.5;
+        let high = values().fold(f64::MIN, f64::max) * 1.5;
         let last = self.ticks.len().saturating_sub(1) as f64;
         let mut chart = ChartBuilder::on(&chart_area)
             .caption(&self.title, font(18))

@@ -81,7 +81,8 @@ impl<'a> Run<'a> {
                 self.tell(&format!("{}: {}: {contender}", place.id(), case.title));
                 let outcome = self.once(contender, arguments, etcd).await?;
                 self.told(place, case, contender, &outcome);
-                let (case, contender) = (case.id.clone(), contender.to_owned());
+                let case = case.id.clone();
+                let contender = contender.to_owned();
                 records.add(Record { case, place, round, contender, outcome }, arguments)?;
             }
         }
@@ -125,7 +126,8 @@ impl<'a> Run<'a> {
             Outcome::NotOffered => "not offered".into(),
             Outcome::Failed(error) => format!("FAILED: {error}"),
         };
-        let (at, all) = (self.bar.position(), self.bar.length().unwrap_or_default());
+        let at = self.bar.position();
+        let all = self.bar.length().unwrap_or_default();
         let line = format!("{at:>3}/{all} {}: {}: {contender}: {outcome}", place.id(), case.title);
         self.bar.suspend(|| eprintln!("{line}"));
     }

@@ -40,7 +40,8 @@ pub struct Settings {
 impl Settings {
     /// For a process of its own, which measures nothing of etcd's.
     pub fn flags(&self, clients: usize) -> Vec<String> {
-        let (endpoints, ttl) = (self.endpoints.join(","), self.ttl.to_string());
+        let endpoints = self.endpoints.join(",");
+        let ttl = self.ttl.to_string();
         let flags = ["--endpoints", &endpoints, "--clients", &clients.to_string(), "--ttl", &ttl].map(String::from);
         flags.into_iter().chain(self.direct.then(|| "--direct".into())).collect()
     }

@@ -66,7 +66,9 @@ impl Contest {
         let standing = Arc::new(Semaphore::new(0));
         let mut tasks = JoinSet::new();
         for index in 0..self.tasks {
-            let (turns, hold, standing) = (self.turns, self.hold, standing.clone());
+            let turns = self.turns;
+            let hold = self.hold;
+            let standing = standing.clone();
             let session = || &sessions[index % sessions.len()];
             match self.kind {
                 Kind::Mutex => tasks.spawn(locks(session().mutex(&self.name), turns, hold, standing)),
@@ -98,7 +100,8 @@ async fn locks(mutex: Mutex, turns: usize, hold: Duration, standing: Arc<Semapho
         if !hold.is_zero() {
             tokio::time::sleep(hold).await;
         }
-        let (token, released) = (guard.token().into(), now());
+        let token = guard.token().into();
+        let released = now();
         guard.unlock().await?;
         taken.push(Turn { token, asked, granted, released, gone: now() });
         if taken.len() == turns {
@@ -120,7 +123,8 @@ async fn leads(election: Election, turns: usize, hold: Duration, standing: Arc<S
         if !hold.is_zero() {
             tokio::time::sleep(hold).await;
         }
-        let (token, released) = (term.token().into(), now());
+        let token = term.token().into();
+        let released = now();
         term.resign().await?;
         taken.push(Turn { token, asked, granted, released, gone: now() });
         if taken.len() == turns {

@@ -15,7 +15,9 @@ impl Distribution {
 
     pub fn of(latencies: impl IntoIterator<Item = Nanos>) -> Self {
         let mut distribution = Self::new();
-        latencies.into_iter().for_each(|latency| distribution.add(latency));
+        for latency in latencies {
+            distribution.add(latency);
+        }
         distribution
     }
 

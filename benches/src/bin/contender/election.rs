@@ -54,7 +54,8 @@ pub async fn run(options: Options) -> Result<()> {
         let round = Round::run(&bench, &contest, Spread { sessions: candidates, processes }).await?;
         let seen = observer.end().await?;
         let measured = Measured::of(&round.turns, warmup, n);
-        let (mut since_resign, mut since_lead) = (Distribution::new(), Distribution::new());
+        let mut since_resign = Distribution::new();
+        let mut since_lead = Distribution::new();
         let mut missed = 0;
         for pair in round.turns[warmup..=warmup + n].windows(2) {
             let Some(at) = seen.get(&pair[1].token) else {

@@ -92,7 +92,8 @@ pub async fn run(bench: &mut Bench, elections: usize, ttl: u64) -> Result<()> {
         }
         let begun = now();
         leaders.end_by(which).await?;
-        let (mut gone, mut seen) = (Distribution::new(), Distribution::new());
+        let mut gone = Distribution::new();
+        let mut seen = Distribution::new();
         while let Some(waited) = next.join_next().await {
             let (led, observed) = waited???;
             ensure!(led >= begun, "led before the leader had gone");

@@ -52,7 +52,8 @@ pub async fn run(Options { settings, n, pace, event_only, processes }: Options) 
         Ear::There(Box::new(process))
     };
 
-    let (mut event, mut answer) = (Distribution::new(), Distribution::new());
+    let mut event = Distribution::new();
+    let mut answer = Distribution::new();
     let before = bench.probe().await?;
     for _ in 0..n {
         client.put(key.as_str(), "", None).await?;
@@ -95,7 +96,8 @@ impl Ear {
 
 /// Round trips, one at a time, one of each in turn.
 async fn requests(bench: &mut Bench, mut client: Client, n: usize) -> Result<()> {
-    let (plain, queued) = (bench.name("plain"), bench.name("queue/0"));
+    let plain = bench.name("plain");
+    let queued = bench.name("queue/0");
     let serializable = || Some(GetOptions::new().with_serializable());
     let [mut put, mut get, mut stale, mut delete, mut enter] = [(); 5].map(|()| Distribution::new());
     let timed = |distribution: &mut Distribution, begun| distribution.add(now() - begun);

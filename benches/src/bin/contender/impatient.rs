@@ -43,18 +43,22 @@ pub async fn run(Options { settings, waiters, sessions, patience, last }: Option
     let sessions = bench.sessions(sessions.clamp(1, waiters), 64).await?;
     let name = bench.name("impatient");
     let before = bench.probe().await?;
-    let (begun, until) = (now(), Instant::now() + last);
+    let begun = now();
+    let until = Instant::now() + last;
     let mut trying = JoinSet::new();
     for index in 0..waiters {
         trying.spawn(try_until(until, sessions[index % sessions.len()].mutex(&name), patience));
     }
-    let (mut tries, mut waits) = (0, Distribution::new());
+    let mut tries = 0;
+    let mut waits = Distribution::new();
     let mut grants = 0;
     while let Some(tried) = trying.join_next().await {
         let Tries { count, granted } = tried??;
         tries += count;
         grants += granted.len();
-        granted.into_iter().for_each(|wait| waits.add(wait));
+        for wait in granted {
+            waits.add(wait);
+        }
     }
     let seconds = (now() - begun) as f64 / 1e9;
     let after = bench.probe().await?;

@@ -45,14 +45,17 @@ const MEASURED: [&str; 10] = [
 
 pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
     let mut bench = Bench::open(settings, "kinds").await?;
-    let (ours, other) = (bench.session(0).await?, bench.session(1).await?);
+    let ours = bench.session(0).await?;
+    let other = bench.session(1).await?;
     let heir = Session::builder(bench.client(1)).ttl(other.ttl()).identity("heir").open().await?;
     let sessions = [ours, other, heir];
     let mut measured: [Distribution; MEASURED.len()] = std::array::from_fn(|_| Distribution::new());
     for turn in 0..warmup + n {
         let taken = everything(&bench, &sessions).await?;
         if turn >= warmup {
-            measured.iter_mut().zip(taken).for_each(|(distribution, nanos)| distribution.add(nanos));
+            for (distribution, nanos) in measured.iter_mut().zip(taken) {
+                distribution.add(nanos);
+            }
         }
     }
     bench.set("n", n);
@@ -65,7 +68,8 @@ pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
 
 /// One of each in turn, so that all meet the machine at the same speed.
 async fn everything(bench: &Bench, [ours, other, heir]: &[Session; 3]) -> Result<[Nanos; MEASURED.len()]> {
-    let (mutex, rwlock) = (ours.mutex(bench.name("mutex")), ours.rwlock(bench.name("rwlock")));
+    let mutex = ours.mutex(bench.name("mutex"));
+    let rwlock = ours.rwlock(bench.name("rwlock"));
     let semaphore = ours.semaphore(bench.name("semaphore"), 3);
     let owner = ours.mutex(bench.name("reentrant")).reentrant();
     let election = ours.election(bench.name("election"));
@@ -113,7 +117,8 @@ async fn requested(name: &str, ours: &Session, other: &Session) -> Result<Nanos>
     });
     // Its watch is made meanwhile: most of what is measured is then the request and the event.
     tokio::time::sleep(Duration::from_millis(2)).await;
-    let (mutex, begun) = (other.mutex(name), now());
+    let mutex = other.mutex(name);
+    let begun = now();
     ensure!(mutex.request_revocation("").await?.len() == 1, "nobody was asked");
     let heard = timeout(LIMIT, hearing).await.context("nobody heard")??;
     guard.unlock().await?;

@@ -123,7 +123,8 @@ impl Line {
         for index in 0..waiters {
             let mutex = sessions[index % sessions.len()].mutex(name);
             let turn = joining.clone().acquire_owned().await?;
-            let (sender, standing) = (sender.clone(), standing.clone());
+            let sender = sender.clone();
+            let standing = standing.clone();
             tasks.spawn(async move {
                 let mut ticket = mutex.enqueue().await?;
                 drop(turn);
@@ -183,7 +184,8 @@ async fn settle(bench: &Bench) -> Result<Nanos> {
         tokio::time::sleep(POLL).await;
         let messages = bench.probe().await?.messages();
         if messages != asked {
-            (asked, since) = (messages, now());
+            asked = messages;
+            since = now();
         }
     }
     Ok(since)

@@ -23,7 +23,8 @@ fn place(name: &str, index: usize) -> String {
 /// One of those who pass it round, `index` of all.
 pub async fn stand(mut client: Client, contest: Contest, index: usize, standing: Arc<Semaphore>) -> Result<Vec<Turn>> {
     let Contest { name, turns, all, hold, .. } = contest;
-    let (own, before) = (place(&name, index), place(&name, (index + all - 1) % all));
+    let own = place(&name, index);
+    let before = place(&name, (index + all - 1) % all);
     let mut before = listen(client.clone(), &before).await?;
     let mut first = if index == 0 { Some(listen(client.clone(), &first(&name)).await?) } else { None };
     let lease = client.lease_grant(60, None).await?.id();

@@ -91,7 +91,8 @@ async fn hammer(bench: &Bench, streams: usize, busy: Duration) -> Result<Vec<Nan
         renewing.spawn(async move {
             let lease = leases.grant(60, None).await?.id();
             let (mut requests, mut replies) = leases.keep_alive(lease).await?;
-            let (until, mut took) = (Instant::now() + busy, Vec::new());
+            let until = Instant::now() + busy;
+            let mut took = Vec::new();
             while Instant::now() < until {
                 let sent = now();
                 requests.keep_alive().await?;
@@ -117,7 +118,8 @@ async fn let_go(bench: &Bench, leases: usize) -> Result<(Nanos, Nanos)> {
     let ttl = SHORTEST.max(i64::try_from(leases / 1_000)?);
     let mut granting = JoinSet::new();
     for worker in 0..64 {
-        let (mut client, prefix) = (bench.client(worker), prefix.clone());
+        let mut client = bench.client(worker);
+        let prefix = prefix.clone();
         granting.spawn(async move {
             for index in (worker..leases).step_by(64) {
                 let lease = client.lease_grant(ttl, None).await?.id();
@@ -145,6 +147,7 @@ async fn let_go(bench: &Bench, leases: usize) -> Result<(Nanos, Nanos)> {
         ensure!(Instant::now() < until, "{left} leases have not expired");
         sleep(POLL).await;
     }
-    let (gone, ttl) = (now(), Duration::from_secs(u64::try_from(ttl)?).as_nanos() as Nanos);
+    let gone = now();
+    let ttl = Duration::from_secs(u64::try_from(ttl)?).as_nanos() as Nanos;
     Ok((gone - first.context("none has expired")?, gone.saturating_sub(granted + ttl)))
 }

@@ -108,10 +108,12 @@ impl SameRequests {
     async fn new(bench: &Bench, mutex: &Mutex) -> Result<Self> {
         let mut client = bench.client(0);
         let guard = mutex.lock().await?;
-        let (lease, value) = (guard.lease(), client.get(guard.key(), None).await?.kvs()[0].value().to_vec());
+        let lease = guard.lease();
+        let value = client.get(guard.key(), None).await?.kvs()[0].value().to_vec();
         guard.unlock().await?;
 
-        let (queue, fence) = (bench.name("same/"), format!("~session/{lease:x}"));
+        let queue = bench.name("same/");
+        let fence = format!("~session/{lease:x}");
         let key = format!("{queue}{lease:x}-0");
         let revision = client.get(&*fence, None).await?.kvs()[0].mod_revision();
         let enter = Txn::new()

@@ -28,7 +28,8 @@ pub async fn run(Options { settings, n }: Options) -> Result<()> {
     let lease = session.lease_id();
     let keys: Vec<_> = (0..n).map(|number| bench.name(&format!("crowd/{lease:x}-{number:x}"))).collect();
 
-    let (begun, mut tasks) = (now(), JoinSet::new());
+    let begun = now();
+    let mut tasks = JoinSet::new();
     for keys in keys.chunks(n.div_ceil(WRITERS)).map(<[_]>::to_vec) {
         let mut client = bench.client(0);
         tasks.spawn(async move {
@@ -40,7 +41,8 @@ pub async fn run(Options { settings, n }: Options) -> Result<()> {
     }
     tasks.join_all().await.into_iter().collect::<Result<()>>()?;
 
-    let (stored, mut tasks) = (now(), JoinSet::new());
+    let stored = now();
+    let mut tasks = JoinSet::new();
     for keys in keys.chunks(n.div_ceil(DELETERS)).map(<[_]>::to_vec) {
         let mut client = bench.client(0);
         tasks.spawn(async move {

@@ -18,10 +18,12 @@ pub async fn run(flags: &Election, connections: &Connections, report: &mut Repor
     for (name, end) in [("orphan", End::Orphan), ("close", End::Close)] {
         let mut running = JoinSet::new();
         for i in 0..flags.failovers {
-            let (old, next) = (connections.client(i), connections.client(i + 1));
+            let old = connections.client(i);
+            let next = connections.client(i + 1);
             running.spawn(fail_over(flags.clone(), i, old, next, end));
         }
-        let (mut gone, mut seen) = (Sample::default(), Sample::default());
+        let mut gone = Sample::default();
+        let mut seen = Sample::default();
         while let Some(done) = running.join_next().await {
             let (leads, heard) = done??;
             gone.add(leads);
@@ -44,7 +46,8 @@ impl Observed {
     /// Without waiting for etcd, which does not answer before there is a leader.
     fn start(mut client: Client, name: &str) -> Self {
         let observed = Self::default();
-        let (name, seen) = (name.to_owned(), observed.clone());
+        let name = name.to_owned();
+        let seen = observed.clone();
         tokio::spawn(async move {
             let mut leaders = client.observe(name).await?;
             while let Ok(Some(leader)) = leaders.message().await {
@@ -107,7 +110,8 @@ async fn hand_over(flags: &Election, connections: &Connections, report: &mut Rep
 
     let measured = shared.measured.lock().unwrap_or_else(PoisonError::into_inner);
     let seen = observed.seen();
-    let (mut since_resign, mut since_lead) = (Sample::default(), Sample::default());
+    let mut since_resign = Sample::default();
+    let mut since_lead = Sample::default();
     for (proposal, (resigned, led)) in &measured.led {
         if let Some(at) = seen.get(proposal) {
             // The observer may have been told first: no time at all then.
@@ -132,7 +136,8 @@ async fn hand_over(flags: &Election, connections: &Connections, report: &mut Rep
 
 async fn stand(mut session: EtcdSession, candidate: usize, shared: Arc<Shared>) -> Result<()> {
     let measured = || shared.measured.lock().unwrap_or_else(PoisonError::into_inner);
-    let (n, warmup) = (shared.flags.n, shared.flags.warmup);
+    let n = shared.flags.n;
+    let warmup = shared.flags.warmup;
     for attempt in 0.. {
         if shared.stop.load(SeqCst) {
             break;

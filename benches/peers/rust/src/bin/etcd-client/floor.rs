@@ -47,7 +47,8 @@ async fn event(flags: &Floor, client: &mut Client, key: String, report: &mut Rep
             }
         }
     });
-    let (mut event, mut answer) = (Sample::default(), Sample::default());
+    let mut event = Sample::default();
+    let mut answer = Sample::default();
     let before = Probe::take(&flags.settings).await?;
     for _ in 0..flags.n {
         client.put(key.as_str(), "", None).await?;
@@ -66,7 +67,9 @@ async fn event(flags: &Floor, client: &mut Client, key: String, report: &mut Rep
 }
 
 async fn requests(n: usize, client: &mut Client, key: &str, report: &mut Report) -> Result<()> {
-    let (mut put, mut get, mut delete) = (Sample::default(), Sample::default(), Sample::default());
+    let mut put = Sample::default();
+    let mut get = Sample::default();
+    let mut delete = Sample::default();
     for _ in 0..n {
         let start = Instant::now();
         client.put(key, "", None).await?;
