@@ -93,7 +93,7 @@ async fn turn(stage: &Stage, program: Program, name: &str, ask: u64) -> Option<(
     let endpoints = stage.etcd.endpoints().join(",");
     let clock = format!("cut -d ' ' -f 1 {CLOCK}");
     let asks = format!("{} --endpoints={endpoints} get \"$ETCD_LOCK_KEY\" --write-out=json", etcdctl());
-    let script = format!("echo \"$ETCD_LOCK_KEY\"; {clock}; sleep 0.0{}; {clock}; {asks}", fastrand::u32(..9));
+    let script = format!("echo \"$ETCD_LOCK_KEY\"; {clock}; sleep 0.0{}; {clock}; {asks}", ask % 9);
     let mut command = program.lock(name, &endpoints, stage.ttl.as_secs(), &script);
     let output = command.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).output().await.ok()?;
     let said = String::from_utf8(output.stdout).ok()?;

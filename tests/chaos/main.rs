@@ -105,7 +105,7 @@ fn main() -> ExitCode {
 
 fn direct() -> Result {
     let number = |variable| env::var(variable).ok().map(|value| value.parse::<u64>()).transpose();
-    let seed = number("TENURE_SEED")?.unwrap_or_else(|| fastrand::u64(..1_000_000));
+    let seed = number("TENURE_SEED")?.unwrap_or(1);
     let length = Duration::from_secs(number("TENURE_CHAOS_SECONDS")?.unwrap_or(SECONDS));
     println!("chaos: seed {seed}, {} s (TENURE_SEED, TENURE_CHAOS_SECONDS)", length.as_secs());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;

@@ -22,12 +22,12 @@ pub(crate) async fn shares(worker: Arc<Worker>, mut rng: Rng) {
         let shutdown = tokio_util::sync::CancellationToken::new();
         let (ask, grace) = (worker.next_ask(), millis([0, 200, 4_000][rng.usize(..3)]));
         worker.log.say(What::Asked { ask, name: SHARED.to_owned(), kind: Kind::Partitions, how: How::Run });
+        let after = millis(rng.u64(1_000..30_000));
         let partitions = worker.session.partitions(SHARED, COUNT);
         let run = partitions
             .clone()
             .grace(grace)
             .run(worker.session.identity(), shutdown.clone(), |partition| work(&worker, partition, rng.fork()));
-        let after = millis(fastrand::u64(1_000..30_000));
         let stop = async {
             tokio::select! {
                 () = sleep(after) => {}

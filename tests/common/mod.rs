@@ -52,6 +52,12 @@ pub(crate) fn short() -> bool {
     std::env::var_os("TENURE_SHORT").is_some()
 }
 
+/// Random numbers that are the same in each run, unless `TENURE_SEED` changes.
+pub(crate) fn seeded() -> fastrand::Rng {
+    let seed = std::env::var("TENURE_SEED").map_or(1, |seed| seed.parse().expect("TENURE_SEED is a number"));
+    fastrand::Rng::with_seed(seed)
+}
+
 /// An etcd of one's own.
 pub(crate) struct World {
     pub(crate) etcd: Backend,

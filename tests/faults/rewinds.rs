@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crate::common::rewind::{Cluster, Snapshot, wipe};
-use crate::common::{TestResult, World, equals, on, short, soon, until};
+use crate::common::{TestResult, World, equals, on, seeded, short, soon, until};
 use tenure::etcd_client::{DeleteOptions, GetOptions, SortOrder, SortTarget, Txn, TxnOp};
 use tenure::testing::Etcd;
 use tenure::{FencingToken, Guard, Observation, Session};
@@ -149,13 +149,14 @@ async fn everybody_gets_on_after_every_rewind() -> TestResult {
             let group = sessions[0].group("group");
             equals("members", Some(3), async || group.members().await.ok().map(|members| members.len())).await;
         };
+        let mut random = seeded();
         for _ in 0..rewinds {
             all_get_on().await;
             let snapshot = Snapshot::save(&world.etcd).await?;
             all_get_on().await;
             writes_are_in_order(world).await?;
             ledger.history.fetch_add(1, Ordering::SeqCst);
-            match fastrand::u8(..3) {
+            match random.u8(..3) {
                 0 => wipe(&world.etcd).await?,
                 1 => snapshot.restore(&world.etcd, Cluster::Same).await?,
                 _ => snapshot.restore(&world.etcd, Cluster::Other).await?,

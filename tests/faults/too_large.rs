@@ -127,7 +127,7 @@ async fn a_long_queue_is_listed_whole_and_in_order() -> TestResult {
         let guard = session.mutex("name").lock().await?;
         let mut client = world.client();
         let mut keys: Vec<String> = (0..KEYS).map(|number| format!("name/{number:x}")).collect();
-        fastrand::shuffle(&mut keys);
+        common::seeded().shuffle(&mut keys);
         for chunk in keys.chunks(100) {
             let options = || Some(PutOptions::new().with_lease(session.lease_id()));
             let puts: Vec<_> = chunk.iter().map(|key| TxnOp::put(key.as_str(), "value", options())).collect();
