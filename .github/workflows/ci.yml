@@ -8,26 +8,57 @@ on:
 permissions:
   contents: read
 
+env:
+  # Each new Rust brings new lints. The jobs that lint use this one, until a commit raises it.
+  LINTS: 1.95.0
+
 jobs:
   ci:
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
+    # Its etcd is a 3.4.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
-      - run: .ci/run
+      - run: rustup toolchain install "$LINTS" --profile minimal --component clippy,rustfmt
+      - run: rustup run "$LINTS" .ci/run
 
   all-checks:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: scripts/check --all
+        with:
+          # cargo-semver-checks compares with the commit of the last release.
+          fetch-depth: 0
+      - run: rustup toolchain install "$LINTS" --profile minimal --component clippy,rustfmt
+      - run: rustup run "$LINTS" scripts/check --all
 
-  minimal-version:
+  oldest-rust:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
-      - run: scripts/setup
-      - run: rustup toolchain install 1.88 --profile minimal
-      - run: cargo +1.88 check --lib --locked
+      # With the lowest versions of the dependencies, and then with those of Cargo.lock.
+      - run: scripts/oldest
+      - run: cargo +1.88 check --locked --all-features --all-targets
+
+  other-etcds:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        line: ["3.5", "3.6"]
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/setup --all
+      - run: |
+          etcd=$(scripts/etcds ${{ matrix.line }})
+          TENURE_ETCD=$etcd scripts/test --with-etcd
+
+  new-machine:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/rehearse
