@@ -73,7 +73,9 @@ fn keys_that_were_handed_over_do_not_use_up_a_list() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 9], 1));
     play(&mut world, &[Release(0, AtOnce)]);
     world.calm_down();
-    (1..7).for_each(|t| play(&mut world, &[Release(t, AtOnce)]));
+    for t in (1..7) {
+        play(&mut world, &[Release(t, AtOnce)]);
+    }
     play(&mut world, &[Break(0), Mend(0)]);
     let list = world.packets.iter().position(|packet| matches!(packet.request.op, Op::List { .. })).unwrap();
     play(&mut world, &[Advance(list), Advance(list), Release(7, AtOnce)]);
@@ -93,7 +95,9 @@ fn a_key_is_deleted_while_there_is_no_space_for_the_fence() {
 #[test]
 fn a_batch_that_is_refused_is_split() {
     let mut world = queued(Plan::calm(&[Rule::READ; 10], 1));
-    (0..10).for_each(|t| play(&mut world, &[Release(t, AfterDeletion)]));
+    for t in 0..10 {
+        play(&mut world, &[Release(t, AfterDeletion)]);
+    }
     play(&mut world, &[Advance(0), Advance(0), Fail(1, Failure::Never)]);
     assert!(matches!(&world.packets[1].request.op, Op::Leave { keys, .. } if keys.len() == 4));
 }
@@ -180,7 +184,8 @@ fn a_deletion_of_the_former_history_lets_nobody_hold() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Save, Release(1, AtOnce)]);
     world.calm_down();
-    let (holder, at) = (world.etcd.store.live.keys().next().unwrap().clone(), world.etcd.store.revision);
+    let holder = world.etcd.store.live.keys().next().unwrap().clone();
+    let at = world.etcd.store.revision;
     play(&mut world, &[Restore, Acquire(1, Try), Advance(0), Advance(0), Expire(0), Renew(1)]);
     play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0)]);
     world.report(1, |engine| engine.hear(&Notice::Changed { deleted: vec![(holder, at)] }));
@@ -201,7 +206,9 @@ fn a_late_reply_grants_nothing_by_a_key_that_is_used_again() {
 fn a_list_from_before_a_receipt_does_not_prove_the_own_key() {
     let tasks = &[Rule::MUTEX, Rule::MUTEX, Rule::MUTEX, Rule::WRITE];
     let mut world = World::new(Plan { is_direct: true, ..Plan::calm(tasks, 2) });
-    (0..2).for_each(|t| play(&mut world, &[Acquire(t, Wait), Advance(0), Advance(0)]));
+    for t in 0..2 {
+        play(&mut world, &[Acquire(t, Wait), Advance(0), Advance(0)]);
+    }
     play(&mut world, &[Acquire(3, Wait), Advance(0), DeleteKey(1), Release(0, AtOnce), Receipt(1), Advance(0)]);
     assert!(!world.holds(1));
 }

@@ -181,7 +181,7 @@ impl World {
         seal.hash[..8].copy_from_slice(&self.last_id.to_le_bytes());
         let task = &mut self.tasks[t];
         task.wish.mode = mode;
-        task.rounds = task.rounds - 1;
+        task.rounds -= 1;
         let value = if self.plan.is_direct && task.wish.rule.gives_receipts() {
             Value::new("", task.wish.rule).with_seal(&seal).to_bytes().into()
         } else {
