@@ -101,14 +101,20 @@ impl Rule {
     }
 
     /// Returns the weight of an older key. A key that states none, or one of another capacity, takes all permits.
-    pub(crate) fn weigh(&self, stated: Option<Stated>) -> u32 {
+    /// Weights are added in 64 bits, where the sum is exact for any queue that etcd can hold.
+    pub(crate) fn weigh(&self, stated: Option<Stated>) -> u64 {
         let weight = stated.filter(|_| self.mismatch(stated).is_none()).and_then(|stated| stated.weight);
-        weight.map_or(self.permits, u32::from)
+        weight.map_or(self.permits, u32::from).into()
     }
 
     /// Returns whether its weight fits beside `ahead`.
-    pub(crate) fn has_room(&self, ahead: u32) -> bool {
-        ahead.saturating_add(self.weight) <= self.permits
+    pub(crate) fn has_room(&self, ahead: u64) -> bool {
+        ahead + u64::from(self.weight) <= u64::from(self.permits)
+    }
+
+    /// Returns the length of a list that has as many keys as can hold together, and `more`.
+    pub(crate) fn holders_and(&self, more: usize) -> usize {
+        (self.permits as usize).saturating_add(more)
     }
 
     /// Returns whether a holder proves that all older places have ended.

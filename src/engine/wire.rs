@@ -109,7 +109,7 @@ impl Request {
             }
             EnterMode::IfNoneAfter(known) => {
                 conditions.push(Compare::create_revision(prefix, CompareOp::Less, known + 1).with_range(self.end()));
-                otherwise.push(list(self.rule.permits as usize + 1));
+                otherwise.push(list(self.rule.holders_and(1)));
             }
         }
         then.push(self.put(key, value));

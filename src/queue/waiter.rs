@@ -68,6 +68,8 @@ impl Waiter {
     }
 
     /// Returns its key in etcd. If a key of another client is not UTF-8, it has replacement characters.
+    ///
+    /// To fence a write, take the key from [`Guard::key`](crate::Guard::key) instead.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key
@@ -148,7 +150,7 @@ impl Waiter {
 
 /// Returns the entries that hold, with their positions.
 pub(crate) fn holding<'a>(queue: impl IntoIterator<Item = &'a Waiter>) -> Vec<(usize, &'a Waiter)> {
-    let mut ahead = 0_u32;
+    let mut ahead = 0;
     let mut alone = true;
     let mut holding = Vec::new();
     for (place, waiter) in queue.into_iter().enumerate() {
@@ -167,9 +169,9 @@ pub(crate) fn holding<'a>(queue: impl IntoIterator<Item = &'a Waiter>) -> Vec<(u
             holding.push((place, waiter));
         }
         // What states no weight fills the queue.
-        ahead = ahead.saturating_add(if rule.kind == Kind::Semaphore { rule.weight } else { u32::MAX });
+        ahead += u64::from(if rule.kind == Kind::Semaphore { rule.weight } else { u32::MAX });
         alone &= rule.kind == Kind::Read;
-        if ahead == u32::MAX && !alone {
+        if ahead >= u64::from(u32::MAX) && !alone {
             break;
         }
     }
@@ -220,5 +222,13 @@ mod tests {
         // A large request keeps those behind it waiting, and a key that states no weight takes all there is.
         assert_eq!(hold(&[("1-0", Some((2, 3))), ("2-0", Some((2, 3))), ("3-0", Some((1, 3)))]), [0]);
         assert_eq!(hold(&[("1-0", Some((1, 3))), ("2-0", None), ("3-0", Some((1, 3)))]), [0]);
+    }
+
+    #[test]
+    fn the_largest_weights_add_up_exactly() {
+        let of_all = |weight| Some((weight, u32::MAX));
+        assert_eq!(hold(&[("1-0", of_all(1 << 31)), ("2-0", of_all(1 << 31))]), [0]);
+        assert_eq!(hold(&[("1-0", of_all(u32::MAX - 1)), ("2-0", of_all(1)), ("3-0", of_all(1))]), [0, 1]);
+        assert_eq!(hold(&[("r-1-0", None), ("2-0", of_all(1))]), [0]);
     }
 }

@@ -463,3 +463,26 @@ async fn a_holder_is_told_of_its_loss_and_the_next_holds() -> TestResult {
     })
     .await
 }
+
+/// The weights come to more than 32 bits can hold.
+#[tokio::test]
+async fn the_largest_semaphore_has_no_permit_too_many() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (one, other) = (world.session().await?, world.session().await?);
+        for (held, asked) in [(u32::MAX, u32::MAX), (u32::MAX, 1), (1 << 31, 1 << 31)] {
+            let guard = one.semaphore("name", u32::MAX).acquire_many(held).await?;
+            let semaphore = other.semaphore("name", u32::MAX);
+            assert!(semaphore.try_acquire_many(asked).await?.is_none(), "{asked} beside {held}");
+            let mut next = semaphore.enqueue_many(asked).await?;
+            waits(&mut next).await;
+            assert_eq!(Waiter::holders(&semaphore.queue().await?).len(), 1);
+            guard.unlock().await?;
+            holds(&mut next).await?.unlock().await?;
+        }
+        let semaphore = one.semaphore("name", u32::MAX);
+        let _most = semaphore.acquire_many(u32::MAX - 1).await?;
+        assert!(semaphore.try_acquire().await?.is_some(), "the last permit is free");
+        Ok(())
+    })
+    .await
+}

@@ -31,7 +31,7 @@ impl Queue {
         let (step, tries) = match mode {
             WaitMode::Wait => (Step::Enter, None),
             WaitMode::Try => (Step::Try(0), Some(TRIES)),
-            WaitMode::TryAfterList => (Step::Peek(rule.permits as usize + 1), Some(TRIES)),
+            WaitMode::TryAfterList => (Step::Peek(rule.holders_and(1)), Some(TRIES)),
         };
         let place = Place {
             key: key.clone(),
@@ -171,7 +171,7 @@ impl Queue {
     fn has_room(&self, id: PlaceId, listing: &Listing, created: Revision) -> bool {
         let Place { key, rule, .. } = &*self.places[&id];
         let older = listing.keys.iter().filter(|listed| listed.created < created && listed.key != *key);
-        rule.has_room(older.map(|listed| rule.weigh(listed.stated)).fold(0, u32::saturating_add))
+        rule.has_room(older.map(|listed| rule.weigh(listed.stated)).sum())
     }
 
     /// Asks once which kind of lock came first, if a place meets another kind. Returns whether it asks.

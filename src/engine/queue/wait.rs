@@ -94,11 +94,11 @@ impl Queue {
         let released = if receipt_counts { self.facts.released_until } else { 0 };
         let has_all = since <= released;
         let mut ahead = self.line.ahead(rule, Span { since: since.max(released), until: created - 1 });
-        let mut weight = 0_u32;
+        let mut weight = 0;
         let mut by = Vec::new();
         while rule.has_room(weight) {
             let Some(next) = ahead.next() else { return if has_all { Outlook::Free } else { Outlook::Unknown } };
-            weight = weight.saturating_add(rule.weigh(next.stated));
+            weight += rule.weigh(next.stated);
             by.push(next.clone());
         }
         // One more than necessary: when that one goes, a list shows in time that the other is the last. A receipt
@@ -199,7 +199,7 @@ impl Queue {
     fn list(&mut self, context: &mut Context, (until, id): (Revision, PlaceId)) {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
-        let limit = self.places[&id].rule.permits as usize + 3 + self.places.len() - self.waits.places.len();
+        let limit = self.places[&id].rule.holders_and(3 + self.places.len() - self.waits.places.len());
         let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.open_lists));
         // Values tell kinds, weights and seals.
         let values = !self.facts.is_familiar || !self.places[&id].rule.is_exclusive() || context.config.is_direct;

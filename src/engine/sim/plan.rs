@@ -68,6 +68,11 @@ const fn permits(weight: u32) -> Rule {
     Rule::semaphore(4, weight)
 }
 
+/// Two such weights can overflow 32 bits.
+const fn huge(weight: u32) -> Rule {
+    Rule::semaphore(u32::MAX, weight)
+}
+
 const CASTS: &[&[Rule]] = &[
     &[MUTEX; 3],
     &[MUTEX; 7],
@@ -77,6 +82,7 @@ const CASTS: &[&[Rule]] = &[
     &[READ, LEADER, MUTEX, READ, WRITE, LEADER, READ],
     &[permits(1), permits(3), permits(2), permits(4), permits(1), permits(2), permits(1)],
     &[permits(2), MUTEX, permits(1), Rule::semaphore(2, 1), LEADER, permits(1), READ],
+    &[huge(u32::MAX), huge(1), huge(1 << 31), huge(u32::MAX - 1), huge(1 << 31), huge(u32::MAX / 2), huge(1)],
 ];
 
 impl Plan {

@@ -225,7 +225,7 @@ impl World {
                 value.and_then(|value| value.weight).unwrap_or(rule.permits)
             }
         };
-        records.values().filter(|record| counts(record)).map(|record| weight(record)).sum::<u32>() + rule.weight
-            <= rule.permits
+        let ahead = records.values().filter(|record| counts(record)).map(|record| u64::from(weight(record)));
+        ahead.sum::<u64>() + u64::from(rule.weight) <= u64::from(rule.permits)
     }
 }
