@@ -226,12 +226,19 @@ impl Core {
     }
 
     /// Writes an event to the view of a place. Its caller is woken later.
-    fn tell_place(&self, running: &mut RunningEngine, id: PlaceId, event: PlaceEvent, deferred: &mut Deferred) {
+    fn tell_place(
+        self: &Arc<Self>,
+        running: &mut RunningEngine,
+        id: PlaceId,
+        event: PlaceEvent,
+        deferred: &mut Deferred,
+    ) {
         let Some(place) = running.views.get(&id).cloned() else { return };
         match event {
             PlaceEvent::Ended(End::KeyGone) => self.doubt_lease(),
             PlaceEvent::Forgotten => {
                 running.views.remove(&id);
+                self.remember_end(&place);
             }
             _ => {}
         }

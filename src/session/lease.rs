@@ -154,7 +154,7 @@ impl Lease {
         self.epoch.over().await;
     }
 
-    /// For each key that was updated, withdrawn or found taken: a revision that it has reached.
+    /// For each key that was updated, withdrawn or found taken, or whose candidate has left: a revision that it has reached.
     /// An older state of such a key proves a rewind.
     pub(super) fn changes(&self) -> MutexGuard<'_, HashMap<Key, Revision>> {
         lock(&self.changes)

@@ -1,12 +1,19 @@
 //! Checks with the session's own keys whether etcd's history was rewound: see [`history`](crate::client::history).
+//!
+//! The user can put keys on the session's lease, too, and name them as the keys of locks are named. So a name does not
+//! prove that a key is the session's. The value of a lock's key does. Of all other keys, the session remembers the last
+//! change.
 
 use std::sync::Arc;
 
 use super::core::{Core, Phase};
+use super::driver::view::PlaceView;
 use super::lease::Lease;
+use crate::engine::value::Value;
 use crate::error::CallError;
+use crate::kind::Kind;
 use crate::name::Revision;
-use etcd_client::LeaseTimeToLiveOptions;
+use etcd_client::{KeyValue, LeaseTimeToLiveOptions};
 
 /// Limits the memory of a session that registers ever new keys.
 const CHANGES: usize = 256;
@@ -29,6 +36,13 @@ impl Core {
                     () = lease.over() => {}
                 }
             });
+        }
+    }
+
+    /// Remembers that the key of a place does not exist any more, if its value is the user's.
+    pub(super) fn remember_end(self: &Arc<Self>, place: &PlaceView) {
+        if place.wish.rule.kind == Kind::Election && place.lease.loss().is_none() {
+            self.remember_change(&place.lease, &String::from_utf8_lossy(&place.key), self.kv.known().revision() + 1);
         }
     }
 
@@ -77,28 +91,28 @@ impl Core {
     }
 
     async fn is_older(&self, key: &[u8], known: Revision) -> Result<bool, CallError> {
-        Ok(self.modified(key.to_vec()).await?.is_some_and(|(_, modified)| modified < known))
+        Ok(self.find(key).await?.is_some_and(|found| found.mod_revision() < known))
     }
 
-    /// Returns whether a key exists although nobody in this session uses it. Somebody may use its number for a moment
-    /// while the key is read. So two reads must find the same key.
+    /// Returns whether the key of a lock exists although nobody in this session uses it. Somebody may use its number for
+    /// a moment while the key is read. So two reads must find the same key.
     async fn is_revived(&self, key: &[u8], lease: i64) -> Result<bool, CallError> {
+        let is_of_lock =
+            |found: &KeyValue| Value::parse(found.value()).is_some_and(|value| value.identity == *self.identity);
         let mut seen = None;
         while let Some(until) = self.numbers.strange_until(key, lease) {
-            match self.modified(key.to_vec()).await? {
+            match self.find(key).await?.filter(is_of_lock) {
                 None => return Ok(false),
-                Some((created, _)) if created > until => return Ok(false),
-                found if found == seen => return Ok(true),
-                found => seen = found,
+                Some(found) if found.create_revision() > until => return Ok(false),
+                Some(found) if Some(found.mod_revision()) == seen => return Ok(true),
+                Some(found) => seen = Some(found.mod_revision()),
             }
         }
         Ok(false)
     }
 
-    /// Returns the create revision and the mod revision of a key, if it exists.
-    async fn modified(&self, key: Vec<u8>) -> Result<Option<(Revision, Revision)>, CallError> {
+    async fn find(&self, key: &[u8]) -> Result<Option<KeyValue>, CallError> {
         let mut kv = self.kv.clone();
-        let reply = self.call(kv.get(key, None)).await?;
-        Ok(reply.kvs().first().map(|kv| (kv.create_revision(), kv.mod_revision())))
+        Ok(self.call(kv.get(key, None)).await?.take_kvs().pop())
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, wipe};
-use crate::common::{TestResult, World, on_etcd, soon, until};
-use tenure::etcd_client::Client;
+use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
+use tenure::etcd_client::{Client, PutOptions};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Health, Loss, Observation, Observations, Registration, Session};
 use tokio::time::{sleep, timeout};
@@ -200,6 +200,70 @@ async fn an_old_value_of_a_registration_shows_the_rewind() -> TestResult {
 async fn an_old_value_of_a_leader_shows_the_rewind() -> TestResult {
     let lead = async |session: &Session| session.election("undone").campaign("old").await;
     an_undone_change_shows_the_rewind(lead, async |_, term| term.proclaim("new").await.map(|()| term)).await
+}
+
+/// Otherwise the candidate would lead for as long as its session lives. Its value does not tell whose key it is.
+#[tokio::test]
+async fn a_resigned_leader_shows_the_rewind() -> TestResult {
+    let lead = async |session: &Session| session.election("undone").campaign("").await;
+    an_undone_change_shows_the_rewind(lead, async |_, term| term.resign().await).await
+}
+
+/// The session has several kinds of key, and tells each from the user's in its own way.
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_revived_key_shows_the_rewind() -> TestResult {
+    for kind in ["reader", "member", "candidate", "request"] {
+        let etcd = FakeEtcd::new();
+        let (session, other) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+        let (held, _leader) = (session.mutex("held").lock().await?, other.election("office").campaign("").await?);
+        let made: Box<dyn Send> = match kind {
+            "reader" => Box::new(session.rwlock("undone").read().await?),
+            "member" => Box::new(session.group("undone").join("").await?),
+            "candidate" => Box::new(session.election("office").enqueue("").await?),
+            _ => {
+                let asked = other.mutex("asked").lock().await?;
+                session.mutex("asked").request_revocation("").await?;
+                Box::new(asked)
+            }
+        };
+        let snapshot = etcd.revision();
+        drop(made);
+        sleep(Duration::from_secs(1)).await;
+        etcd.disconnect(&session);
+        etcd.rewind(snapshot);
+        put(&mut etcd.client().await?, 100).await?;
+        etcd.reconnect(&session);
+        assert_eq!(soon(kind, held.lost()).await, Loss::Rewound);
+    }
+    Ok(())
+}
+
+/// Their names end like the keys of locks, with numbers that the session uses, has used, or has never used.
+#[tokio::test]
+async fn keys_of_the_user_do_not_turn_a_restart_into_a_rewind() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let (lease, mut registered) = (session.lease_id(), Vec::new());
+        for number in ["0", "1", "8080"] {
+            registered.push(session.register(format!("services/api/{lease:x}-{number}"), "here").await?);
+            let options = PutOptions::new().with_lease(lease);
+            world.client().put(format!("by-hand/r-{lease:x}-{number}"), "", Some(options)).await?;
+        }
+        let held = session.mutex("held").lock().await?;
+        // A new term has the key of an earlier one.
+        session.election("office").campaign("").await?.resign().await?;
+        let term = session.election("office").campaign("").await?;
+        world.etcd.kill(0)?;
+        world.etcd.restart(0).await?;
+
+        let has_asked = async || world.metric("grpc_server_handled_total", "LeaseTimeToLive").await > 0.0;
+        until("the session checks the keys of its lease", has_asked).await;
+        world.quiet_requests().await;
+        term.resign().await?;
+        held.unlock().await?;
+        Ok(session.close().await?)
+    })
+    .await
 }
 
 /// A session remembers its changes of 256 keys. Then it rewrites its fence key, which stands for them all.
