@@ -6,9 +6,11 @@
 //! | [`connect`] | How is a client connected and logged in? |
 //! | [`requests`] | How long may a call take, and when is it repeated? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
+//! | [`batch`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
 //! | [`history`] | What proves that etcd's history was rewound? |
 
+mod batch;
 pub(crate) mod connect;
 pub(crate) mod endpoints;
 pub(crate) mod history;

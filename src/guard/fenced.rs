@@ -1,32 +1,46 @@
 //! Transactions that etcd applies only while one or several locks are held.
 
 use super::Guard;
-use crate::client::kv::Kv;
 use crate::error::{Error, Result, code};
-use etcd_client::{GetOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 
-/// Asks etcd whether all these locks are held.
+/// Asks etcd whether all these locks are held. If this takes several requests, all were held at the first one: a key
+/// with the same create revision has existed all the time.
 pub(crate) async fn verify(guards: &[Guard]) -> Result<()> {
-    // A transaction of compares alone may be answered by a member that lags; a range in it may not.
-    let question = &fence(guards, Txn::new().and_then([own(&guards[0])]));
-    let ask = |mut kv: Kv| async move { kv.txn(question.clone()).await };
-    answer(guards, guards[0].session.core().read(ask).await?).await.map(|_| ())
+    let keys: Vec<_> = guards.iter().map(Guard::key).collect();
+    let found = guards[0].session.core().get_each(&keys, &GetOptions::new().with_keys_only()).await?;
+    for (guard, found) in guards.iter().zip(found) {
+        if !is_held(guard, found.as_ref()) {
+            return Err(guard.why_gone().await.into());
+        }
+    }
+    Ok(())
 }
 
 /// Commits the user's transaction, if all these locks are held. Does not ask etcd if one of them was released.
 pub(crate) async fn txn(guards: &[Guard], txn: Txn) -> Result<TxnResponse> {
-    let begun = guards.iter().take_while(|guard| guard.hold.begin_write()).count();
-    let reply = match guards.get(begun) {
-        Some(released) => Err(released.lost().await.into()),
-        None => match guards[0].session.core().write_once(&fence(guards, txn)).await {
-            Ok(reply) => answer(guards, reply).await,
-            Err(error) => Err(error),
-        },
+    let mut begun = Vec::with_capacity(guards.len());
+    for guard in guards {
+        if !guard.hold.begin_write() {
+            end_writes(&begun);
+            return Err(guard.lost().await.into());
+        }
+        begun.push(guard);
+    }
+    let reply = match guards[0].session.core().write_once(&fence(guards, txn)).await {
+        Ok(reply) => answer(guards, reply).await,
+        Err(error) => Err(error),
     };
     if !matches!(reply, Err(Error::Unknown)) {
-        guards[..begun].iter().for_each(|guard| guard.hold.end_write());
+        end_writes(&begun);
     }
     reply
+}
+
+fn end_writes(guards: &[&Guard]) {
+    for guard in guards {
+        guard.hold.end_write();
+    }
 }
 
 /// Adds the conditions to `txn`.
@@ -41,7 +55,7 @@ async fn answer(guards: &[Guard], reply: TxnResponse) -> Result<TxnResponse> {
     let mut responses = reply.op_responses();
     if !reply.succeeded() {
         let stands = |(guard, own): &(&Guard, TxnOpResponse)| match own {
-            TxnOpResponse::Get(own) => own.kvs().iter().any(|own| own.create_revision() == guard.token().0),
+            TxnOpResponse::Get(own) => is_held(guard, own.kvs().first()),
             _ => false,
         };
         let gone = guards.iter().zip(responses).find(|held| !stands(held)).map_or(&guards[0], |(guard, _)| guard);
@@ -51,6 +65,11 @@ async fn answer(guards: &[Guard], reply: TxnResponse) -> Result<TxnResponse> {
         Some(TxnOpResponse::Txn(reply)) => Ok(reply),
         _ => Err(Error::told(code::UNKNOWN, "the reply to a transaction is incomplete")),
     }
+}
+
+/// Returns whether what was found under the guard's key is its hold.
+fn is_held(guard: &Guard, found: Option<&KeyValue>) -> bool {
+    found.is_some_and(|found| found.create_revision() == guard.token().0)
 }
 
 /// Reads the key of a hold.

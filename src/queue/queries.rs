@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::name::{self, Name};
 use crate::owner::lease_of;
 use crate::queue::waiter::Waiter;
-use etcd_client::{Error, GetOptions, KeyValue, ResponseHeader, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Error, GetOptions, KeyValue, ResponseHeader, SortOrder, SortTarget};
 
 /// What to read of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,18 +86,11 @@ pub(crate) enum Owner {
 /// The candidates with these keys. A key's value is the candidate's proposal: the session's fence key tells whose it
 /// is.
 pub(crate) async fn candidates(requests: &Requests, name: &Name, kvs: &[KeyValue]) -> Result<Vec<(Waiter, Owner)>> {
-    let mut candidates = Vec::with_capacity(kvs.len());
-    for chunk in kvs.chunks(100) {
-        let fence = |kv: &KeyValue| TxnOp::get(name::fence_key(name.namespace(), lease_of(kv)), None);
-        let gets = || chunk.iter().map(fence).collect::<Vec<_>>();
-        let gets = &gets;
-        let reply = requests.read(|mut kv| async move { kv.txn(Txn::new().and_then(gets())).await }).await?;
-        for (kv, op) in chunk.iter().zip(reply.op_responses()) {
-            let TxnOpResponse::Get(fence) = op else { continue };
-            let (value, owner) =
-                fence.kvs().first().map_or((&[][..], Owner::Other), |fence| (fence.value(), Owner::Session));
-            candidates.push((Waiter::of(kv, value), owner));
-        }
-    }
-    Ok(candidates)
+    let keys: Vec<_> = kvs.iter().map(|kv| name::fence_key(name.namespace(), lease_of(kv))).collect();
+    let fences = requests.get_each(&keys, &GetOptions::new()).await?;
+    let candidate = |(kv, fence): (&KeyValue, Option<KeyValue>)| match fence {
+        Some(fence) => (Waiter::of(kv, fence.value()), Owner::Session),
+        None => (Waiter::of(kv, &[]), Owner::Other),
+    };
+    Ok(kvs.iter().zip(fences).map(candidate).collect())
 }

@@ -22,6 +22,7 @@ mod revocation;
 mod rwlock;
 mod schedule;
 mod semaphore;
+mod short_transactions;
 mod telemetry;
 mod try_lock;
 mod viewer;

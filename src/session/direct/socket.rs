@@ -8,18 +8,16 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::datagram::LENGTH;
 use super::handover::DirectHandover;
+use crate::error::Result;
 use crate::name::{Key, Revision};
 use crate::session::core::Core;
 use crate::telemetry;
-use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 
 /// How many datagrams are processed in one period, so that a flood leaves time for renewals. The rest waits in the
 /// system's buffer, which drops what does not fit.
 const BUDGET: usize = 5_000;
 const PERIOD: Duration = Duration::from_millis(100);
-
-/// How many keys are read or deleted in one transaction. etcd allows 128 operations.
-const BATCH: usize = 100;
 
 /// Runs until the session closes.
 pub(crate) async fn run(core: Arc<Core>, exchange: Arc<DirectHandover>) {
@@ -69,32 +67,23 @@ async fn delete_overdue(core: &Core, exchange: &DirectHandover) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        for batch in exchange.tidy().chunks(BATCH) {
-            if core.call(delete_remaining(core, batch)).await.is_err() {
-                exchange.check_again(batch);
-            }
+        let overdue = exchange.tidy();
+        if delete_remaining(core, &overdue).await.is_err() {
+            exchange.check_again(&overdue);
         }
     }
 }
 
-/// Deletes those keys that still exist. Each is deleted only if nobody has created it anew.
-async fn delete_remaining(core: &Core, keys: &[(Key, Revision)]) -> Result<(), etcd_client::Error> {
-    let mut kv = core.kv.clone();
-    let keys_only = || Some(GetOptions::new().with_keys_only());
-    let reads: Vec<TxnOp> = keys.iter().map(|(key, _)| TxnOp::get(key.to_vec(), keys_only())).collect();
-    let found = kv.txn(Txn::new().and_then(reads)).await?.op_responses();
-    let exists = |(found, (_, created)): &(TxnOpResponse, &(Key, Revision))| match found {
-        TxnOpResponse::Get(found) => found.kvs().iter().any(|kv| kv.create_revision() == *created),
-        _ => false,
-    };
-    let remaining = found.into_iter().zip(keys).filter(exists).map(|(_, (key, created))| {
-        let unchanged = Compare::create_revision(key.to_vec(), CompareOp::Equal, *created);
-        TxnOp::txn(Txn::new().when([unchanged]).and_then([TxnOp::delete(key.to_vec(), None)]))
-    });
-    let deletes: Vec<TxnOp> = remaining.collect();
-    if !deletes.is_empty() {
-        tracing::debug!(keys = deletes.len(), "deletes keys whose holders have released");
-        kv.txn(Txn::new().and_then(deletes)).await?;
+/// Deletes those keys that still exist, which are few. Each is deleted only if nobody has created it anew.
+async fn delete_remaining(core: &Core, overdue: &[(Key, Revision)]) -> Result<()> {
+    let keys: Vec<_> = overdue.iter().map(|(key, _)| key).collect();
+    let found = core.get_each(&keys, &GetOptions::new().with_keys_only()).await?;
+    for ((key, created), found) in overdue.iter().zip(found) {
+        if found.is_some_and(|found| found.create_revision() == *created) {
+            tracing::debug!(token = created, "deletes a key whose holder has released");
+            let unchanged = Compare::create_revision(key.to_vec(), CompareOp::Equal, *created);
+            core.write_once(&Txn::new().when([unchanged]).and_then([TxnOp::delete(key.to_vec(), None)])).await?;
+        }
     }
     Ok(())
 }
@@ -110,7 +99,7 @@ mod tests {
         let session = etcd.session(Duration::from_secs(60)).await.unwrap();
         let guard = session.mutex("name").lock().await.unwrap();
         for (created, stays) in [(guard.token().0 - 1, true), (guard.token().0, false)] {
-            delete_remaining(session.core(), &[(guard.key().as_bytes().into(), created)]).await.unwrap();
+            delete_remaining(session.core(), &[(guard.place().key.clone(), created)]).await.unwrap();
             assert_eq!(guard.verify().await.is_ok(), stays);
         }
     }
