@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::clock::{Deadline, Moment};
-use crate::engine::messages::Deletion;
+use crate::engine::messages::{Deletion, HandOver};
 use crate::error::{Loss, Result};
 use crate::session::Session;
 use crate::session::driver::claim::Claim;
@@ -71,19 +71,25 @@ struct Hold {
     token: FencingToken,
     /// How many guards share this hold. The last one releases it. Zero if the hold was released without them.
     guards: AtomicUsize,
-    /// How many writes may still arrive at etcd under the condition of this hold: conditions that were given out, and
-    /// transactions with an unknown outcome. If there are any, the next holder waits until the key is deleted. `None`
-    /// once the hold was released: then no write begins any more.
-    writes: Mutex<Option<usize>>,
+    writes: Mutex<Writes>,
     holding: Holding,
+}
+
+/// What may still arrive at etcd under the condition of a hold.
+#[derive(Clone, Copy)]
+enum Writes {
+    /// So many keys and conditions were given out, or transactions have an unknown outcome. If there are any, the next
+    /// holder waits until the key is deleted.
+    Open(usize),
+    /// The hold was released in this way, and no write begins any more.
+    Closed(HandOver),
 }
 
 impl Guard {
     /// Creates the guard of a place that holds.
     pub(crate) fn of(claim: Claim) -> Self {
         let (session, place, token, holding) = claim.into_hold();
-        let (guards, writes) = (AtomicUsize::new(1), Mutex::new(Some(0)));
-        let hold = Hold { place, token, guards, writes, holding };
+        let hold = Hold { place, token, guards: AtomicUsize::new(1), writes: Mutex::new(Writes::Open(0)), holding };
         Self { hold: Arc::new(hold), session, left: AtomicBool::new(false) }
     }
 
@@ -95,9 +101,27 @@ impl Guard {
 
     /// Returns the key in etcd that represents this hold. Its create revision is the [token](Self::token). After the
     /// hold has ended, the session may use the same key for another one.
+    ///
+    /// With the key and the token you can [fence a transaction](crate::guide::fencing#with-another-client) of any client.
+    /// So this call has the effect of [`compare`](Self::compare): the next holder waits until etcd has deleted the key.
+    /// For a log line, use the name and the token instead.
+    ///
+    /// A task can keep a [`Partition`](crate::Partition) after its release. If nobody has asked for its key before, you
+    /// then get only the prefix `NAME/`, with which no fenced transaction succeeds.
     #[must_use]
-    #[expect(clippy::missing_panics_doc, reason = "the session has made the key")]
     pub fn key(&self) -> &str {
+        if self.hold.begin_write() || !self.hold.was_handed_over() {
+            self.key_without_effect()
+        } else {
+            self.hold.place.wish.name.prefix()
+        }
+    }
+
+    /// Returns the key, and lets the lock pass on before the key is deleted. Only for this crate and its command, and
+    /// not a part of the stable interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_without_effect(&self) -> &str {
         str::from_utf8(&self.hold.place.key).expect("a key is a name and hexadecimal numbers")
     }
 
@@ -177,7 +201,7 @@ impl Guard {
     ///
     /// The reply is that of `txn`. Its own conditions decide between its branches, as usual. The revision in its header
     /// is 0; the header of each put or delete in it has the real one. `txn` can have at most 127 operations and 127
-    /// conditions. It is sent once, and never repeated.
+    /// conditions: one less than etcd's `--max-txn-ops`. It is sent once, and never repeated.
     ///
     /// # Errors
     ///
@@ -203,7 +227,7 @@ impl Guard {
         if self.hold.begin_write() {
             self.condition()
         } else {
-            Compare::create_revision(self.key(), CompareOp::Less, 0)
+            Compare::create_revision(self.key_without_effect(), CompareOp::Less, 0)
         }
     }
 
@@ -271,7 +295,7 @@ impl Guard {
 
     /// Returns the condition that the hold exists, for transactions whose outcome the caller waits for.
     pub(crate) fn condition(&self) -> Compare {
-        Compare::create_revision(self.key(), CompareOp::Equal, self.token().0)
+        Compare::create_revision(self.key_without_effect(), CompareOp::Equal, self.token().0)
     }
 
     /// Like dropping the guard, if others may still have a reference to it.
@@ -298,7 +322,8 @@ impl Drop for Guard {
 impl fmt::Debug for Guard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Guard")
-            .field("key", &self.key())
+            .field("name", &self.name())
+            .field("lease", &format_args!("{:x}", self.lease()))
             .field("token", &self.token())
             .field("deadline", &self.deadline())
             .finish_non_exhaustive()

@@ -212,11 +212,7 @@ impl Transfer<'_> {
     /// Resigns, if the successor's key still exists. A task completes the request.
     async fn go(&self, heir: Waiter) -> Result<()> {
         let (core, place) = (self.term.session().core(), self.term.place().clone());
-        let leave = Leave {
-            core: core.clone(),
-            own: (Key::from(self.term.key().as_bytes()), self.term.token().0),
-            heir: key(&heir),
-        };
+        let leave = Leave { core: core.clone(), own: (place.key.clone(), self.term.token().0), heir: key(&heir) };
         let (done, outcome) = oneshot::channel();
         let ending = Ending::of(self.term);
         place.resigns(Resignation::Sent);

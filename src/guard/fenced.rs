@@ -7,7 +7,7 @@ use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 /// Asks etcd whether all these locks are held. If this takes several requests, all were held at the first one: a key
 /// with the same create revision has existed all the time.
 pub(crate) async fn verify(guards: &[Guard]) -> Result<()> {
-    let keys: Vec<_> = guards.iter().map(Guard::key).collect();
+    let keys: Vec<_> = guards.iter().map(Guard::key_without_effect).collect();
     let found = guards[0].session.core().get_each(&keys, &GetOptions::new().with_keys_only()).await?;
     for (guard, found) in guards.iter().zip(found) {
         if !is_held(guard, found.as_ref()) {
@@ -74,5 +74,5 @@ fn is_held(guard: &Guard, found: Option<&KeyValue>) -> bool {
 
 /// Reads the key of a hold.
 fn own(guard: &Guard) -> TxnOp {
-    TxnOp::get(guard.key(), Some(GetOptions::new().with_keys_only()))
+    TxnOp::get(guard.key_without_effect(), Some(GetOptions::new().with_keys_only()))
 }

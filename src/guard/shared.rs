@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use super::{Guard, Hold};
+use super::{Guard, Hold, Writes};
 use crate::engine::messages::HandOver;
 use crate::error::Loss;
 use crate::session::Session;
@@ -20,23 +20,39 @@ impl Hold {
     /// Counts one write more that may arrive at etcd. Returns false if the hold was released: the write must not begin,
     /// because the next holder may not have waited for the deletion of the key.
     pub(super) fn begin_write(&self) -> bool {
-        let mut writes = lock(&self.writes);
-        *writes = writes.map(|writes| writes + 1);
-        writes.is_some()
+        let Writes::Open(count) = &mut *lock(&self.writes) else { return false };
+        *count += 1;
+        true
     }
 
     /// Counts one write less: its outcome is known.
     pub(super) fn end_write(&self) {
+        if let Writes::Open(count) = &mut *lock(&self.writes) {
+            *count -= 1;
+        }
+    }
+
+    /// Returns whether the hold was released so that the next holder need not wait for the deletion of the key.
+    pub(super) fn was_handed_over(&self) -> bool {
+        self.place.wish.rule.hands_over() && matches!(*lock(&self.writes), Writes::Closed(HandOver::AtOnce))
+    }
+
+    /// Lets no write begin any more, and returns when the next holder may begin.
+    fn close_writes(&self) -> HandOver {
         let mut writes = lock(&self.writes);
-        *writes = writes.map(|writes| writes - 1);
+        let hand_over = match *writes {
+            Writes::Open(0) => HandOver::AtOnce,
+            Writes::Open(_) => HandOver::AfterDeletion,
+            Writes::Closed(hand_over) => hand_over,
+        };
+        *writes = Writes::Closed(hand_over);
+        hand_over
     }
 
     /// Ends the hold, and has its key deleted.
     pub(super) fn leave(&self, session: &Session) {
-        let Self { place, holding, writes, .. } = self;
-        let writes = lock(writes).take();
-        let hand_over = if writes == Some(0) { HandOver::AtOnce } else { HandOver::AfterDeletion };
-        session.core().release(place, hand_over);
+        let Self { place, holding, .. } = self;
+        session.core().release(place, self.close_writes());
         let loss = place.loss().unwrap_or(Loss::Deleted);
         holding.ended(Some(loss).filter(|loss| *loss != Loss::Released));
     }

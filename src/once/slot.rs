@@ -9,7 +9,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::{CallError, Error, Result, code, is_granted_before, is_stale_token};
 use crate::guard::Guard;
-use crate::name::Key;
 use crate::owner::lease_of;
 use crate::retry;
 use crate::session::builder::MAX_TTL;
@@ -144,7 +143,7 @@ struct PendingRecord<'a> {
 impl Drop for PendingRecord<'_> {
     fn drop(&mut self) {
         let (core, lease, seen) = (self.guard.session().core().clone(), self.lease, self.seen.map(str::to_owned));
-        let lock = (Key::from(self.guard.key().as_bytes()), self.guard.token().0);
+        let lock = (self.guard.place().key.clone(), self.guard.token().0);
         self.guard.session().core().spawn(async move {
             let forgetting = async {
                 if let Some(record) = &seen {

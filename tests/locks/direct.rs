@@ -60,6 +60,36 @@ async fn a_lock_is_handed_over_while_etcd_is_silent() {
     panic!("etcd was needed every time");
 }
 
+/// The command tells CMD its key, and hands over directly all the same.
+#[cfg(feature = "cli")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_command_hands_over_while_etcd_is_silent() {
+    use std::process::Stdio;
+    use tokio::io::AsyncReadExt as _;
+
+    let etcd = Etcd::start().await.unwrap();
+    let second = session(&etcd).await;
+    for _ in 0..20 {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+        command.args(["lock", "--direct=127.0.0.1:0", "--endpoints", &etcd.endpoints()[0], "jobs/reindex"]);
+        command.args(["--", "sh", "-c", "echo $TENURE_KEY; cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut first = command.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+        assert_eq!(first.stdout.as_mut().unwrap().read_u8().await.unwrap(), b'j');
+        let mut ticket = second.mutex("jobs/reindex").enqueue().await.unwrap();
+        crate::common::waits(&mut ticket).await;
+
+        etcd.pause(0).unwrap();
+        drop(first.stdin.take());
+        let next = timeout(Duration::from_secs(1), ticket.granted()).await;
+        etcd.resume(0).unwrap();
+        assert!(first.wait().await.unwrap().success());
+        if let Ok(next) = next {
+            return next.unwrap().unlock().await.unwrap();
+        }
+    }
+    panic!("etcd was needed every time");
+}
+
 /// Some use direct hand-over, some do not, and some are two in a session.
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_holds_beside_another() {

@@ -1,8 +1,14 @@
 //! Writes under a lock succeed while it is held, and are refused after that.
 
-use crate::common::{TestResult, World, equals, on_etcd, soon};
+use std::time::Duration;
+
+use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, waits};
 use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse};
-use tenure::{Error, FencingToken, Guard, Loss};
+use tenure::testing::FakeEtcd;
+use tenure::{Error, FencingToken, Guard, Loss, Ticket};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 fn put(key: &str, value: &str) -> Txn {
     Txn::new().and_then([TxnOp::put(key, value, None)])
@@ -151,14 +157,19 @@ async fn the_condition_holds_in_a_transaction_of_the_callers() -> TestResult {
     .await
 }
 
+/// The condition as users of Go's client write it.
+fn by_hand(guard: &Guard) -> Compare {
+    Compare::create_revision(guard.key(), CompareOp::Equal, guard.token().into())
+}
+
 /// A hold whose condition is out there is not handed over in memory: a straggling write would still find its key.
 #[tokio::test]
 async fn a_hold_whose_condition_was_given_out_is_handed_on_after_its_key_is_gone() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
-        for _ in 0..20 {
+        for condition in [Guard::compare, by_hand].repeat(20) {
             let guard = session.mutex("name").lock().await?;
-            let late = Txn::new().when([guard.compare()]).and_then([TxnOp::put("work", "late", None)]);
+            let late = Txn::new().when([condition(&guard)]).and_then([TxnOp::put("work", "late", None)]);
             let mut ticket = session.mutex("name").enqueue().await?;
             drop(guard);
             let next = soon("it is its turn", ticket.granted()).await?;
@@ -169,6 +180,91 @@ async fn a_hold_whose_condition_was_given_out_is_handed_on_after_its_key_is_gone
         Ok(())
     })
     .await
+}
+
+/// Drops `held` while etcd is frozen, and returns whether `next` is granted all the same.
+async fn passes_in_memory<T>(etcd: &FakeEtcd, held: T, mut next: Ticket) -> TestResult<bool> {
+    waits(&mut next).await;
+    etcd.freeze();
+    drop(held);
+    let early = timeout(Duration::from_secs(1), next.granted()).await;
+    etcd.resume();
+    let has_passed = early.is_ok();
+    match early {
+        Ok(guard) => guard?.unlock().await?,
+        Err(_) => next.granted().await?.unlock().await?,
+    }
+    Ok(has_passed)
+}
+
+/// Returns for each kind of lock whether it passes in memory after `look` has seen its guard.
+async fn kinds_that_pass(look: impl AsyncFn(&Guard)) -> TestResult<Vec<bool>> {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(LONG).await?;
+    let (rwlock, semaphore) = (session.rwlock("rwlock"), session.semaphore("semaphore", 1));
+    let owner = session.mutex("reentrant").reentrant();
+    let mut passed = Vec::new();
+    for (guard, next) in [
+        (session.mutex("mutex").lock().await?, session.mutex("mutex").enqueue().await?),
+        (rwlock.read().await?, rwlock.enqueue_write().await?),
+        (semaphore.acquire().await?, semaphore.enqueue().await?),
+        (owner.lock().await?, session.mutex("reentrant").enqueue().await?),
+    ] {
+        look(&guard).await;
+        passed.push(passes_in_memory(&etcd, guard, next).await?);
+    }
+    let both = session.lock_all(["a", "b"]).await?;
+    look(&both.guards()[1]).await;
+    passed.push(passes_in_memory(&etcd, both, session.mutex("b").enqueue().await?).await?);
+    let slot = session.once("job").claim("monday").await?.expect("nobody has run it");
+    look(&slot).await;
+    let next = session.mutex(slot.name()).enqueue().await?;
+    passed.push(passes_in_memory(&etcd, slot, next).await?);
+    Ok(passed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_whose_key_was_given_out_does_not_pass_in_memory() -> TestResult {
+    assert_eq!(kinds_that_pass(async |guard| assert!(!guard.key().is_empty())).await?, [false; 6]);
+    Ok(())
+}
+
+/// These calls use the key, but do not give it out.
+#[tokio::test(start_paused = true)]
+async fn a_hold_passes_in_memory_after_fenced_writes() -> TestResult {
+    let look = async |guard: &Guard| {
+        guard.verify().await.unwrap();
+        guard.txn(put("work", "1")).await.unwrap();
+        let shown = format!("{guard:?} {:?}", guard.lost());
+        assert!(shown.contains(guard.name()) && !shown.contains(&format!("{:x}-", guard.lease())), "{shown}");
+    };
+    assert_eq!(kinds_that_pass(look).await?, [true; 6]);
+    Ok(())
+}
+
+/// A task can keep its partition after the release, and ask for the key only then.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_is_asked_for_after_the_hand_over_fences_no_write() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (session, mut client) = (etcd.session(LONG).await?, etcd.client().await?);
+    let (keep, mut kept) = mpsc::unbounded_channel();
+    let partitions = session.partitions("shares", 1);
+    let work = |partition| {
+        keep.send(partition).unwrap();
+        std::future::pending()
+    };
+    let mut running = Box::pin(partitions.run("replica", CancellationToken::new(), work));
+    let partition = tokio::select! {
+        ended = &mut running => panic!("{ended:?}"),
+        partition = kept.recv() => partition.expect("the work has begun"),
+    };
+    let mut next = session.mutex(partition.name()).enqueue().await?;
+    waits(&mut next).await;
+    etcd.disconnect(&session);
+    drop(running);
+    let _next = next.granted().await?;
+    assert!(!client.txn(Txn::new().when([by_hand(&partition)])).await?.succeeded());
+    Ok(())
 }
 
 /// A store that is not etcd takes the token: as text, as a number, and larger for every later holder.

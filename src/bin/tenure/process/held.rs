@@ -14,6 +14,11 @@ pub(crate) enum Hold {
 }
 
 impl Hold {
+    /// Returns the key for CMD and for the output. [`Guard::key`] would switch `--direct` off.
+    pub(crate) fn key(&self) -> &str {
+        self.key_without_effect()
+    }
+
     /// Waits while renewals fail, because a command would have to end at once.
     pub(crate) async fn safe(&self, session: &Session) -> Result<(), Loss> {
         let mut health = session.health();
