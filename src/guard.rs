@@ -48,10 +48,10 @@ pub(crate) use shared::{Ending, LastHold};
 /// # let session = tenure::Session::open(etcd.client().await?).await?;
 /// use tenure::etcd_client::{Txn, TxnOp};
 ///
-/// let guard = session.mutex("accounts/7").lock().await?;
+/// let guard = session.mutex("locks/accounts/7").lock().await?;
 /// // Dropped as soon as the lock is lost.
 /// let balance = guard.run(async { 42 }).await?;
-/// // Applied only while the lock is held.
+/// // Applied only while the lock is held. The key is not below the lock's name, where it would join the queue.
 /// guard.txn(Txn::new().and_then([TxnOp::put("accounts/7/balance", balance.to_string(), None)])).await?;
 /// guard.unlock().await?;
 /// # Ok(())
@@ -202,6 +202,9 @@ impl Guard {
     /// The reply is that of `txn`. Its own conditions decide between its branches, as usual. The revision in its header
     /// is 0; the header of each put or delete in it has the real one. `txn` can have at most 127 operations and 127
     /// conditions: one less than etcd's `--max-txn-ops`. It is sent once, and never repeated.
+    ///
+    /// Do not put your data [directly below the name of the lock](crate::guide::mistakes#the-data-lies-below-the-lock):
+    /// every key there is a part of the queue. If such a put has no lease, the crate logs a warning.
     ///
     /// # Errors
     ///
