@@ -14,6 +14,7 @@ const HINTS: &[(&str, &str)] = &[
     ("not connected", CLOSED),
     ("frame with invalid size", CLOSED),
     ("unspecific protocol error detected", CLOSED),
+    ("HandshakeFailure", NOTHING_IN_COMMON),
     ("received fatal alert", "the server refuses the client certificate, or asks for one"),
     ("tls handshake eof", NO_TLS),
     ("InvalidContentType", NO_TLS),
@@ -23,6 +24,45 @@ const HINTS: &[(&str, &str)] = &[
         "UnknownIssuer",
         "the server's certificate is of an authority that is not trusted: name its CA certificate, in PEM without a \
          byte order mark",
+    ),
+    (
+        "UnsupportedCertVersion",
+        "the server's certificate, or one in its chain, is X.509 v1, and only v3 is supported: sign it again with \
+         extensions, as `openssl x509 -req -extfile` does",
+    ),
+    (
+        "CaUsedAsEndEntity",
+        "the server uses a CA certificate as its own, which is not supported: make a self-signed certificate again \
+         with `openssl req -addext basicConstraints=CA:FALSE`, or let the CA sign another one for the server",
+    ),
+    (
+        "UnsupportedSignatureAlgorithm",
+        "the server's certificate is signed in a way that is not supported, such as by a P-521 key or with SHA-1: sign \
+         it with SHA-256 and a key of type P-256, P-384 or RSA",
+    ),
+    (
+        "BadSignature",
+        "a signature of the server cannot be verified: name the CA certificate that has signed the server's, and \
+         replace RSA keys of less than 2048 bits",
+    ),
+];
+
+/// etcd asks for a missing client certificate with another alert. With TLS 1.2, some servers use this one.
+const NOTHING_IN_COMMON: &str = "the server has no key or cipher that this client supports, such as only the P-521 key \
+                                 of `etcd --auto-tls`: give it a certificate with a key of type P-256, P-384 or RSA. If \
+                                 it has one, it may ask for a client certificate";
+
+/// What the client says of TLS options that it cannot use, and what that means.
+const FLAWS: &[(&str, &str)] = &[
+    (
+        "UnsupportedCertVersion",
+        "the client certificate is X.509 v1, and only v3 is supported: sign it again with extensions, as `openssl x509 \
+         -req -extfile` does",
+    ),
+    (
+        "failed to parse private key",
+        "the client's key is damaged, or of a type that is not supported, such as P-521: use P-256, P-384, Ed25519, or \
+         RSA with 2048 to 4096 bits",
     ),
 ];
 
@@ -54,6 +94,16 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
     let hint = HINTS.iter().find(|(part, _)| said.contains(part) || message.contains(part));
     let text = hint.map_or_else(|| printable(&said).into_owned(), |(_, hint)| format!("{hint} ({})", printable(&said)));
     if message.ends_with(NO_PORT) { format!("{text}; {NO_PORT}") } else { text }
+}
+
+/// Says what is wrong with the certificates or the key in the connect options.
+pub(crate) fn explain_tls_options(error: &etcd_client::Error) -> String {
+    let said = explain(error);
+    let flaw = FLAWS.iter().find(|(part, _)| said.contains(part)).map(|(_, flaw)| *flaw);
+    format!(
+        "{} ({said})",
+        flaw.unwrap_or("TLS needs complete PEM, and in an identity the certificate before its own key")
+    )
 }
 
 /// Whether a text of [`explain`] suggests another setting, such as another scheme.

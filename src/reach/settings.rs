@@ -13,7 +13,7 @@ use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 
 use super::latest::{Latest, Outcome};
-use crate::error::{self, explain};
+use crate::error::{self, explain, explain_tls_options};
 use crate::printable::printable;
 
 /// Where the connect options come from.
@@ -98,10 +98,7 @@ pub(super) fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Ve
 pub(crate) fn invalid(option: &'static str, endpoints: &str, error: &Error) -> error::Error {
     let (option, reason) = match error {
         Error::IoError(error) => ("options", printable(&error.to_string()).into_owned()),
-        Error::TransportError(_) => {
-            let needed = "TLS needs complete PEM, and in an identity the certificate before its own key";
-            ("options", format!("{needed} ({})", explain(error)))
-        }
+        Error::TransportError(_) => ("options", explain_tls_options(error)),
         _ => (option, format!("{endpoints:?}: {}", explain(error))),
     };
     error::Error::InvalidOption { option, reason }

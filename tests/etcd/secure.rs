@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use crate::common::port::Port;
 use crate::common::{LIMIT, TestResult, get, soon, tools};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 use tenure::etcd_client::{Certificate, Identity, TlsOptions};
@@ -112,6 +113,18 @@ impl Secure {
         Ok(fs::read(self.dir.path().join(file))?)
     }
 
+    /// Returns what the library and the command say of a client certificate and a key that they cannot use.
+    async fn cannot_use(&self, cert: &str, key: &str) -> TestResult<[String; 2]> {
+        let endpoint = format!("https://{}", self.address);
+        let tls = TlsOptions::new().identity(Identity::from_pem(self.read(cert)?, self.read(key)?));
+        let error = Session::connect_with(&endpoint, tenure::connect_options().with_tls(tls)).await.unwrap_err();
+        assert!(matches!(error, Error::InvalidOption { option: "options", .. }), "{error:?}");
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+        command.current_dir(self.dir.path()).args(["ls", "--endpoints", &endpoint, "--cacert", "ca.pem"]);
+        let output = soon("it ends", command.args(["--cert", cert, "--key", key]).output()).await?;
+        Ok([error.to_string(), String::from_utf8(output.stderr)?])
+    }
+
     /// Opens a session by the library, and reads by the command, as whoever has these certificates.
     async fn connect(&self, scheme: &str, ca: &str, client: Option<&str>) -> TestResult<Result<(), [String; 2]>> {
         let endpoint = format!("{scheme}{}", self.address);
@@ -184,4 +197,57 @@ async fn an_expired_certificate_is_refused() -> TestResult {
     let past = |params: &mut CertificateParams| params.not_after = rcgen::date_time_ymd(2001, 1, 1);
     let etcd = Secure::start("127.0.0.1", &[], past).await?;
     etcd.refuses("https://", "ca.pem", None, "expired").await
+}
+
+/// Writes version 1 into a certificate, as rcgen does not. Its signature is wrong then, but nobody gets so far.
+fn make_version_1(file: &Path) -> TestResult {
+    let base64: String = fs::read_to_string(file)?.lines().filter(|line| !line.starts_with('-')).collect();
+    let mut der = BASE64_STANDARD.decode(base64)?;
+    let version = der.windows(5).position(|field| field == [0xa0, 3, 2, 1, 2]).ok_or("no version 3")?;
+    der[version + 4] = 0;
+    let base64 = BASE64_STANDARD.encode(der);
+    Ok(fs::write(file, format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n"))?)
+}
+
+/// `openssl x509 -req` makes such certificates unless it is given extensions.
+#[tokio::test]
+async fn a_certificate_of_version_1_is_named_with_the_way_out() -> TestResult {
+    let mut etcd = Secure::start("127.0.0.1", &[], |_| ()).await?;
+    let dir = etcd.dir.path().to_owned();
+    make_version_1(&dir.join("client.pem"))?;
+    for said in etcd.cannot_use("client.pem", "client.key").await? {
+        assert!(said.contains("certificate is X.509 v1") && said.contains("-extfile"), "{said}");
+    }
+    etcd.restart(&[], || make_version_1(&dir.join("server.pem"))).await?;
+    etcd.refuses("https://", "ca.pem", None, "is X.509 v1, and only v3 is supported: sign it again").await
+}
+
+/// `openssl req -x509` marks a certificate as that of a CA.
+#[tokio::test]
+async fn a_self_signed_server_is_trusted_unless_it_is_a_ca() -> TestResult {
+    let mut etcd = Secure::start("127.0.0.1", &[], |_| ()).await?;
+    let dir = etcd.dir.path().to_owned();
+    let self_sign = |is_ca| {
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()])?;
+        params.is_ca = is_ca;
+        fs::write(dir.join("server.pem"), params.self_signed(&key)?.pem())?;
+        Ok(fs::write(dir.join("server.key"), key.serialize_pem())?)
+    };
+    etcd.restart(&[], || self_sign(IsCa::Ca(BasicConstraints::Unconstrained))).await?;
+    etcd.refuses("https://", "server.pem", None, "basicConstraints=CA:FALSE").await?;
+    etcd.restart(&[], || self_sign(IsCa::ExplicitNoCa)).await?;
+    etcd.connect("https://", "server.pem", None).await?.expect("the way out works");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_p521_key_of_auto_tls_is_named_with_the_way_out() -> TestResult {
+    let etcd = Secure::start("127.0.0.1", &["--cert-file=", "--key-file=", "--auto-tls"], |_| ()).await?;
+    let (cert, key) = ("data/fixtures/client/cert.pem", "data/fixtures/client/key.pem");
+    etcd.refuses("https://", cert, None, "P-521 key of `etcd --auto-tls`: give it a certificate").await?;
+    for said in etcd.cannot_use(cert, key).await? {
+        assert!(said.contains("such as P-521: use P-256"), "{said}");
+    }
+    Ok(())
 }

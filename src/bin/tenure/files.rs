@@ -29,10 +29,15 @@ pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity, Failure> {
     match CertifiedKey::from_der(chain, private, &ring::default_provider()) {
         Ok(_) => Ok(Identity::from_pem(cert.bytes, key.bytes)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(key.wrong(format_args!("it is not the key of {}", cert.name))),
+        Err(rustls::Error::InvalidCertificate(why)) if why.to_string().contains("UnsupportedCertVersion") => Err(cert.wrong(
+            "the certificate is X.509 v1, and only v3 is supported: sign it again with extensions, as `openssl x509 -req \
+             -extfile` does",
+        )),
         Err(rustls::Error::InvalidCertificate(why)) => {
             Err(cert.wrong(format_args!("the certificate is not valid: {why}")))
         }
-        Err(_) => Err(key.wrong("the key is damaged, or of a type that is not supported")),
+        Err(_) => Err(key.wrong("the key is damaged, or of a type that is not supported, such as P-521: use P-256, P-384, Ed25519, or RSA with \
+             2048 to 4096 bits")),
     }
 }
 
