@@ -30,6 +30,9 @@ pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(5);
 ///   connection if pings come more often, or while no request is under way.
 /// - A member that has lost contact with its cluster returns an error instead of staying silent.
 /// - An expired authentication token is renewed.
+///
+/// Unless you add TLS options, a session trusts at `https://` endpoints the root certificates of the features
+/// `tls-native-roots` and `tls-webpki-roots`.
 #[must_use = "options do nothing until a client is connected with them"]
 pub fn connect_options() -> ConnectOptions {
     ConnectOptions::new()

@@ -68,9 +68,37 @@ impl Settings {
     }
 }
 
+/// Returns the endpoints with the options applied.
+pub(super) fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
+    let built = ask_client(endpoints, options)?;
+    // etcd-client refuses `http://` if the options have TLS. It has no other way to tell.
+    #[cfg(feature = "tls")]
+    if ask_client(&["http://localhost".to_owned()], options).is_ok() {
+        return Ok(built.into_iter().map(with_roots).collect());
+    }
+    Ok(built)
+}
+
+/// Lets an `https://` endpoint trust the root certificates that the features name. etcd-client trusts none.
+#[cfg(feature = "tls")]
+fn with_roots(endpoint: Endpoint) -> Endpoint {
+    if endpoint.uri().scheme_str() != Some("https") {
+        return endpoint;
+    }
+    let tls = etcd_client::TlsOptions::new();
+    #[cfg(feature = "tls-webpki-roots")]
+    let tls = tls.with_webpki_roots();
+    // This fails if the system has no certificates.
+    #[cfg(feature = "tls-native-roots")]
+    if let Ok(trusting) = endpoint.clone().tls_config(tls.clone().with_native_roots()) {
+        return trusting;
+    }
+    endpoint.clone().tls_config(tls).unwrap_or(endpoint)
+}
+
 /// Returns what etcd-client makes of the options. It alone can read them, and hands its endpoints to a builder of
 /// channels.
-pub(super) fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
+fn ask_client(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
     struct Catch(mpsc::Sender<Change<Uri, Endpoint>>);
     impl BalancedChannelBuilder for Catch {
         type Error = Error;

@@ -251,3 +251,33 @@ async fn the_p521_key_of_auto_tls_is_named_with_the_way_out() -> TestResult {
     }
     Ok(())
 }
+
+/// The system's certificates are named by a variable. So the test starts itself again, as a client with that variable.
+#[tokio::test]
+async fn a_session_without_tls_options_trusts_the_roots_of_the_system() -> TestResult {
+    if let Ok(endpoint) = std::env::var("TENURE_TEST_ENDPOINT") {
+        // Options of the caller's own are all that is trusted.
+        let own = tenure::connect_options().with_tls(TlsOptions::new());
+        let (plain, own) = tokio::join!(Session::connect(&endpoint), Session::connect_with(&endpoint, own));
+        assert!(own.unwrap_err().to_string().contains("not trusted"));
+        match plain {
+            Ok(session) => println!("connected: {:?}", session.close().await),
+            Err(error) => println!("{error}"),
+        }
+        return Ok(());
+    }
+    let etcd = Secure::start("127.0.0.1", &[], |_| ()).await?;
+    let client = async |roots: &str| -> TestResult<String> {
+        let mut command = tokio::process::Command::new(std::env::current_exe()?);
+        command.args(["--nocapture", "a_session_without_tls_options_trusts_the_roots_of_the_system"]);
+        command.env("TENURE_TEST_ENDPOINT", format!("https://{}", etcd.address));
+        command.env("SSL_CERT_FILE", etcd.dir.path().join(roots)).env_remove("SSL_CERT_DIR");
+        let output = soon("it ends", command.output()).await?;
+        assert!(output.status.success(), "{output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    let (trusted, other, none) = tokio::try_join!(client("ca.pem"), client("other-ca.pem"), client("missing.pem"))?;
+    assert!(trusted.contains("connected: Ok"), "{trusted}");
+    assert!(other.contains("not trusted") && none.contains("not trusted"), "{other} {none}");
+    Ok(())
+}
