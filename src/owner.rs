@@ -54,10 +54,10 @@ fn split(tail: &str) -> (&str, Option<&str>) {
 /// Whose a value is, be it of a lock's key or of a session's fence key; `None` for another client's.
 pub(crate) fn identity(value: &[u8]) -> Option<Box<str>> {
     #[derive(serde::Deserialize)]
-    struct Owner {
+    struct StatedIdentity {
         identity: Box<str>,
     }
-    serde_json::from_slice(value).ok().map(|owner: Owner| owner.identity)
+    serde_json::from_slice(value).ok().map(|owner: StatedIdentity| owner.identity)
 }
 
 #[cfg(test)]

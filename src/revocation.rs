@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use self::requested::{ROOM, Request};
+use self::requested::{ROOM, RevocationMessage};
 pub use self::requested::{Revocation, RevocationRequested};
 use crate::election::{self, Election};
 use crate::error::Result;
@@ -219,7 +219,8 @@ impl QueueHandle {
         let core = self.session().core().clone();
         let revocation = Revocation { identity: self.session().identity().into(), reason: reason.into() };
         let tokens = holders.iter().map(KeyValue::create_revision).collect();
-        let request = serde_json::to_vec(&Request { revocation, tokens }).expect("strings and numbers are JSON");
+        let request =
+            serde_json::to_vec(&RevocationMessage { revocation, tokens }).expect("strings and numbers are JSON");
         let note = OwnKey::message(&core, lease, name.beside(ROOM));
         note.write_soon(request).await?;
 

@@ -47,11 +47,11 @@ pub(crate) struct Requests {
     pub(crate) reach: Option<Reach>,
     pub(crate) kv: Kv,
     pub(crate) call_limit: Duration,
-    last_login: Arc<Mutex<Option<Login>>>,
+    last_login: Arc<Mutex<Option<PendingLogin>>>,
 }
 
 /// A request for a new token.
-struct Login {
+struct PendingLogin {
     begun: Instant,
     answer: WeakShared<NewToken>,
 }
@@ -121,7 +121,7 @@ impl Requests {
                 if is_final { Err(Arc::new(requests.failed(error.into()))) } else { Ok(false) }
             };
             let asked = (Box::pin(asked) as NewToken).shared();
-            *last = asked.downgrade().map(|answer| Login { begun: Instant::now(), answer });
+            *last = asked.downgrade().map(|answer| PendingLogin { begun: Instant::now(), answer });
             asked
         })
     }

@@ -40,7 +40,7 @@ impl Revocation {
 
 /// A request as etcd stores it.
 #[derive(serde::Serialize, serde::Deserialize)]
-pub(super) struct Request {
+pub(super) struct RevocationMessage {
     #[serde(flatten)]
     pub(super) revocation: Revocation,
     pub(super) tokens: Vec<i64>,
@@ -66,10 +66,10 @@ pub struct RevocationRequested {
     token: FencingToken,
     lost: Lost,
     /// The mutex is there for `Sync` alone.
-    waiting: Mutex<Option<Waiting>>,
+    waiting: Mutex<Option<RevocationFuture>>,
 }
 
-type Waiting = Pin<Box<dyn Future<Output = Revocation> + Send>>;
+type RevocationFuture = Pin<Box<dyn Future<Output = Revocation> + Send>>;
 
 impl RevocationRequested {
     pub(crate) fn of(guard: &Guard) -> Self {
@@ -82,7 +82,7 @@ impl RevocationRequested {
         }
     }
 
-    fn wait(&self) -> Waiting {
+    fn wait(&self) -> RevocationFuture {
         let Self { core, name, token, lost, .. } = self.clone();
         Box::pin(async move {
             let requested = async {
@@ -94,7 +94,7 @@ impl RevocationRequested {
                             found.retain(|kv| is_child(&prefix, kv.key()));
                             found.sort_unstable_by_key(KeyValue::create_revision);
                             let requests = found.iter().filter_map(|kv| serde_json::from_slice(kv.value()).ok());
-                            let named = |request: &Request| request.tokens.contains(&token.0);
+                            let named = |request: &RevocationMessage| request.tokens.contains(&token.0);
                             if let Some(request) = requests.into_iter().find(named) {
                                 return request.revocation;
                             }

@@ -45,7 +45,7 @@ type Order = (Vec<u8>, oneshot::Sender<Result<Revision>>);
 
 /// For how long a key is kept.
 #[derive(Debug)]
-enum Kept {
+enum KeyLife {
     WithSession,
     /// A message.
     WithLease(Arc<Lease>),
@@ -83,21 +83,21 @@ impl KeyName {
 impl OwnKey {
     /// The key of this name. It is not written yet.
     pub(crate) fn named(core: &Arc<Core>, key: String) -> Self {
-        Self::new(core, KeyName::Named(key), Kept::WithSession)
+        Self::new(core, KeyName::Named(key), KeyLife::WithSession)
     }
 
     /// A key below `prefix` that no other key of the session shares. It is not written yet.
     pub(crate) fn below(core: &Arc<Core>, prefix: String) -> Self {
-        Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, Kept::WithSession)
+        Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, KeyLife::WithSession)
     }
 
     /// A message to other sessions, in a key below `prefix`. It is not written yet. Once `lease` is lost, it is never
     /// written again.
     pub(crate) fn message(core: &Arc<Core>, lease: &Arc<Lease>, prefix: String) -> Self {
-        Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, Kept::WithLease(lease.clone()))
+        Self::new(core, KeyName::Numbered { prefix, number: core.numbers.take() }, KeyLife::WithLease(lease.clone()))
     }
 
-    fn new(core: &Arc<Core>, name: KeyName, kept: Kept) -> Self {
+    fn new(core: &Arc<Core>, name: KeyName, kept: KeyLife) -> Self {
         let (orders, todo) = mpsc::unbounded_channel();
         let task = KeyTask {
             core: core.clone(),
@@ -153,7 +153,7 @@ impl OwnKey {
 struct KeyTask {
     core: Arc<Core>,
     name: KeyName,
-    kept: Kept,
+    kept: KeyLife,
     writer: KeyWriter,
     /// The value that the key should have, after the first write.
     value: Option<Vec<u8>>,
@@ -257,10 +257,10 @@ impl KeyTask {
 
     /// Completes when the key has to be written again, with its value.
     async fn disturbed(&mut self) -> Vec<u8> {
-        if let Kept::WithLease(lease) = &self.kept {
+        if let KeyLife::WithLease(lease) = &self.kept {
             lease.over().await;
             let loss = lease.loss().unwrap_or(Loss::Expired);
-            self.kept = Kept::Lost(loss);
+            self.kept = KeyLife::Lost(loss);
             self.lease = None;
         }
         let (Some(value), Some(lease)) = (self.value.clone(), self.lease.clone()) else { return pending().await };
@@ -296,9 +296,9 @@ impl KeyTask {
     async fn write(&mut self, value: &[u8]) -> Result<Revision> {
         loop {
             let lease = match &self.kept {
-                Kept::WithSession => self.core.lease().await?,
-                Kept::WithLease(lease) => lease.clone(),
-                Kept::Lost(loss) => return Err((*loss).into()),
+                KeyLife::WithSession => self.core.lease().await?,
+                KeyLife::WithLease(lease) => lease.clone(),
+                KeyLife::Lost(loss) => return Err((*loss).into()),
             };
             let key = self.name.key(lease.id);
             if self.writer.key() != key {
@@ -327,7 +327,7 @@ impl KeyTask {
                         () = lease.over() => {}
                         () = sleep(self.delays.next()) => {}
                     }
-                    if let (Kept::WithLease(_), Some(loss)) = (&self.kept, lease.loss()) {
+                    if let (KeyLife::WithLease(_), Some(loss)) = (&self.kept, lease.loss()) {
                         return Err(loss.into());
                     }
                 }

@@ -38,16 +38,16 @@ pub(crate) trait Watcher: Send + Sync {
 
 #[derive(Default)]
 pub(crate) struct Watches {
-    state: Mutex<State>,
+    state: Mutex<WatchTable>,
     wake: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct WatchTable {
     watches: BTreeMap<Key, Watch>,
     ids: BTreeMap<i64, Key>,
     last_id: i64,
-    requests: VecDeque<Request>,
+    requests: VecDeque<QueuedWatch>,
     /// Watches that must be closed.
     surplus: Vec<i64>,
     /// The key whose refusal ended the last stream. The next stream asks for it first, while its token is fresh.
@@ -87,7 +87,7 @@ struct Watch {
     unheard: u8,
 }
 
-enum Request {
+enum QueuedWatch {
     Create(Key, i64),
     /// A second watch on the fence key, which tests whether the stream works.
     Probe(Key, i64),
@@ -129,7 +129,7 @@ impl Watches {
             unheard: 0,
         };
         state.watches.insert(key.clone(), watch);
-        state.requests.push_back(Request::Create(key.clone(), id));
+        state.requests.push_back(QueuedWatch::Create(key.clone(), id));
         drop(state);
         self.wake.notify_one();
         None
@@ -167,12 +167,14 @@ impl Watches {
     /// Returns the next request to send. Watches that nobody needs any more are skipped.
     pub(crate) fn next_request(&self, now: Instant) -> Option<Sending> {
         let mut state = self.lock();
-        let State { watches, requests, .. } = &mut *state;
+        let WatchTable { watches, requests, .. } = &mut *state;
         loop {
             let Some(request) = requests.pop_front() else { return state.tidy(now).map(Sending::Cancel) };
             match request {
-                Request::Probe(key, id) => return Some(Sending::Create { key, id, scope: Scope::Key, start: None }),
-                Request::Create(key, id) => match watches.get_mut(&key) {
+                QueuedWatch::Probe(key, id) => {
+                    return Some(Sending::Create { key, id, scope: Scope::Key, start: None });
+                }
+                QueuedWatch::Create(key, id) => match watches.get_mut(&key) {
                     Some(watch) if watch.id == id && !watch.sent => {
                         watch.sent = true;
                         // Not at the next revision: if that was compacted, some versions of etcd do not report a
@@ -185,7 +187,7 @@ impl Watches {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WatchTable> {
         lock(&self.state)
     }
 
@@ -197,7 +199,7 @@ impl Watches {
     /// Requests the watches that are still needed again.
     pub(crate) fn broken(&self) {
         let mut state = self.lock();
-        let State { watches, ids, last_id, requests, surplus, idle, doubted, .. } = &mut *state;
+        let WatchTable { watches, ids, last_id, requests, surplus, idle, doubted, .. } = &mut *state;
         surplus.clear();
         let doubted = doubted.take();
         idle.clear();
@@ -212,7 +214,7 @@ impl Watches {
             watch.from = None;
             watch.deleted = None;
             ids.insert(watch.id, key.clone());
-            let request = Request::Create(key.clone(), watch.id);
+            let request = QueuedWatch::Create(key.clone(), watch.id);
             if doubted.as_ref() == Some(key) {
                 requests.push_front(request);
             } else {
@@ -270,7 +272,7 @@ impl Watches {
     }
 }
 
-impl State {
+impl WatchTable {
     fn fresh_id(&mut self, key: &Key) -> i64 {
         self.last_id += 1;
         self.ids.insert(self.last_id, key.clone());

@@ -10,7 +10,7 @@ use etcd_client::Client;
 use tempfile::TempDir;
 
 use super::error::{Error, Result, io_error};
-use super::member::{Member, Signal};
+use super::member::{MemberProcess, Signal};
 use super::metrics;
 use super::plan::{LIMIT, POLL, directly};
 use super::port::Port;
@@ -24,7 +24,7 @@ use crate::{Session, SessionBuilder};
 #[must_use = "dropping it ends its processes"]
 pub struct Etcd {
     // Dropped in this order: first the processes, then the directory that they write to.
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<MemberProcess>,
     pub(super) dir: TempDir,
     pub(super) _ports: Vec<Port>,
 }
@@ -104,7 +104,7 @@ impl Etcd {
     /// Returns the address of each member, `127.0.0.1:PORT`, also of those that do not run.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(Member::endpoint).collect()
+        self.members.iter().map(MemberProcess::endpoint).collect()
     }
 
     /// Opens a session with this TTL on a new client.
@@ -170,7 +170,7 @@ impl Etcd {
             }
             tokio::time::sleep(POLL).await;
         }
-        let logs: Vec<_> = self.members.iter().map(Member::tail).collect();
+        let logs: Vec<_> = self.members.iter().map(MemberProcess::tail).collect();
         Err(Error::TimedOut { what: "for the cluster to have a leader".into(), log: logs.join("\n") })
     }
 
@@ -290,7 +290,7 @@ impl Etcd {
         self.dir.path()
     }
 
-    pub(super) fn running(&self) -> impl Iterator<Item = (usize, &Member)> {
+    pub(super) fn running(&self) -> impl Iterator<Item = (usize, &MemberProcess)> {
         self.members.iter().enumerate().filter(|(_, member)| member.is_running())
     }
 }

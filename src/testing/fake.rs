@@ -8,7 +8,7 @@ use etcd_client::Client;
 use tonic::{Code, Status};
 
 use self::faults::{Fault, LineId};
-use self::network::Line;
+use self::network::FakeLine;
 use self::server::Server;
 use crate::{Error, Result, Session};
 
@@ -105,7 +105,7 @@ impl FakeEtcd {
             network.lines += 1;
             id = network.lines;
         });
-        let channel = service::channel(Line { id, server: self.server.clone() });
+        let channel = service::channel(FakeLine { id, server: self.server.clone() });
         Client::from_channel(channel, Some(crate::connect_options())).await.map_err(Error::from)
     }
 
@@ -234,7 +234,8 @@ impl FakeEtcd {
 
     /// Deletes a key. Returns whether there was one.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> bool {
-        self.server.with(|model, _| model.write(|write| !write.delete(store::Span::new(key.as_ref(), &[])).is_empty()))
+        self.server
+            .with(|model, _| model.write(|write| !write.delete(store::KeyRange::new(key.as_ref(), &[])).is_empty()))
     }
 
     /// Leaves the leases out of replies to requests for keys without their values, from now on. etcd 3.7.0 to 3.7.4 do so.

@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::error::{Error, Result, io_error};
 use super::etcd::Etcd;
 use super::install;
-use super::member::Member;
+use super::member::MemberProcess;
 use super::plan::{Front, LIMIT, POLL, Plan};
 use super::port::Port;
 
@@ -45,7 +45,7 @@ impl Etcd {
         let fronts = front(&peers).map_err(io_error(|| "stand in front of the members".into()))?;
         assert_eq!(fronts.len(), members, "each member is reached somewhere");
         let plan = Plan { binary, dir: dir.path(), cluster: &cluster, ports: &ports, fronts: &fronts, flags };
-        let members = (0..members).map(|index| Member::new(index, &plan)).collect();
+        let members = (0..members).map(|index| MemberProcess::new(index, &plan)).collect();
         Ok(Self { members, dir, _ports: reserved })
     }
 
@@ -60,7 +60,7 @@ impl Etcd {
     }
 
     /// Waits until a member is of use, or one of `fallible` has ended.
-    pub(super) async fn ready(&self, index: usize, fallible: &[Member]) -> Result<()> {
+    pub(super) async fn ready(&self, index: usize, fallible: &[MemberProcess]) -> Result<()> {
         let member = &self.members[index];
         let mut client = self.member_client(index).await?;
         let begun = Instant::now();

@@ -31,7 +31,7 @@ const ASK: Duration = Duration::from_secs(2);
 const TAIL_LINES: usize = 40;
 
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct MemberProcess {
     index: usize,
     name: String,
     port: u16,
@@ -55,7 +55,7 @@ pub(super) enum Signal {
     Stop,
 }
 
-impl Member {
+impl MemberProcess {
     pub(super) fn new(index: usize, plan: &Plan<'_>) -> Self {
         Self {
             index,
@@ -199,7 +199,7 @@ fn wants_login(error: &etcd_client::Error) -> bool {
     error.to_string().contains("user name is empty")
 }
 
-impl Drop for Member {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         let process = self.process.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Process::Running(child) | Process::Paused(child) = std::mem::replace(process, Process::Ended) {

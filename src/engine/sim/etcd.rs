@@ -9,7 +9,7 @@ use crate::engine::messages::{Failure, Reply, Request};
 use crate::engine::wire::{Call, Response};
 use crate::name::Revision;
 use crate::testing::fake::model::Model;
-use crate::testing::fake::store::Span;
+use crate::testing::fake::store::KeyRange;
 
 pub(super) fn perform(etcd: &mut Model, request: &Request) -> Reply {
     let op = match request.encode() {
@@ -45,7 +45,7 @@ pub(super) fn put(etcd: &mut Model, keys: &[String], lease: i64) {
 }
 
 pub(super) fn delete(etcd: &mut Model, key: &[u8]) {
-    etcd.write(|write| write.delete(Span::new(key, &[])));
+    etcd.write(|write| write.delete(KeyRange::new(key, &[])));
 }
 
 pub(super) fn created(etcd: &Model, key: &[u8]) -> Option<Revision> {

@@ -49,7 +49,7 @@ pub(crate) enum Unwritten {
 }
 
 /// What one request has achieved.
-enum Attempt {
+enum WriteOutcome {
     /// This request or an earlier one has written the value.
     Written,
     /// The next request can write it.
@@ -96,14 +96,14 @@ impl KeyWriter {
         let mut delays = retry::delays();
         while lease.loss().is_none() {
             match self.attempt(core, lease, value).await {
-                Attempt::Written => {
+                WriteOutcome::Written => {
                     if self.modified != self.created {
                         core.remember_change(lease, &self.key, self.modified);
                     }
                     return Ok(());
                 }
-                Attempt::Again => {}
-                Attempt::Failed(unwritten) => {
+                WriteOutcome::Again => {}
+                WriteOutcome::Failed(unwritten) => {
                     if let Unwritten::Taken(other) = &unwritten {
                         core.remember_change(lease, &self.key, other.mod_revision());
                     }
@@ -119,7 +119,7 @@ impl KeyWriter {
     }
 
     /// Sends one write, and accounts for its reply or its error.
-    async fn attempt(&mut self, core: &Core, lease: &Lease, value: &[u8]) -> Attempt {
+    async fn attempt(&mut self, core: &Core, lease: &Lease, value: &[u8]) -> WriteOutcome {
         // The future may be dropped while the request is on its way.
         let was_unsure = replace(&mut self.unsure, true);
         let error = match self.send(core, lease, value).await {
@@ -137,22 +137,22 @@ impl KeyWriter {
             self.unsure = was_unsure;
         }
         match verdict {
-            Verdict::Again | Verdict::Unknown => Attempt::Again,
-            Verdict::Never => Attempt::Failed(Unwritten::Refused(core.failed(error).with_size(value.len()))),
+            Verdict::Again | Verdict::Unknown => WriteOutcome::Again,
+            Verdict::Never => WriteOutcome::Failed(Unwritten::Refused(core.failed(error).with_size(value.len()))),
             Verdict::NoLease => {
                 core.doubt_lease();
-                Attempt::Failed(Unwritten::NoLease)
+                WriteOutcome::Failed(Unwritten::NoLease)
             }
             Verdict::Reauthenticate => match core.reauthenticate().await {
-                Ok(()) => Attempt::Again,
-                Err(refusal) => Attempt::Failed(Unwritten::Refused(refusal)),
+                Ok(()) => WriteOutcome::Again,
+                Err(refusal) => WriteOutcome::Failed(Unwritten::Refused(refusal)),
             },
             // Somebody has to make space first, as for a lock.
             Verdict::Exhausted => {
                 self.may_exist = true;
                 let error = core.failed(error);
                 tracing::debug!(key = self.key, %error, "a key cannot be written yet");
-                Attempt::Again
+                WriteOutcome::Again
             }
         }
     }
@@ -177,14 +177,14 @@ impl KeyWriter {
         lease: &Lease,
         reply: &TxnResponse,
         value: &[u8],
-    ) -> Result<Attempt, CallError> {
+    ) -> Result<WriteOutcome, CallError> {
         if reply.succeeded() {
             self.may_exist = false;
             self.modified = reply.header().map_or(0, |header| header.revision());
             if self.created == 0 {
                 self.created = self.modified;
             }
-            return Ok(Attempt::Written);
+            return Ok(WriteOutcome::Written);
         }
         let mut found = found(reply);
         let own = found.next().flatten();
@@ -200,17 +200,19 @@ impl KeyWriter {
         let is_ours = |own: &KeyValue| [self.lease, self.earlier_lease].contains(&lease_of(own)) && lease_of(own) != 0;
         Ok(match own {
             // The key does not exist yet. Only the fence had changed.
-            None if modified == 0 => Attempt::Again,
-            None => Attempt::Failed(Unwritten::Deleted),
-            Some(own) if own.mod_revision() != modified && !is_ours(&own) => Attempt::Failed(Unwritten::Taken(own)),
+            None if modified == 0 => WriteOutcome::Again,
+            None => WriteOutcome::Failed(Unwritten::Deleted),
+            Some(own) if own.mod_revision() != modified && !is_ours(&own) => {
+                WriteOutcome::Failed(Unwritten::Taken(own))
+            }
             // The key was deleted and created again.
-            Some(own) if created != 0 && own.create_revision() != created => Attempt::Failed(Unwritten::Deleted),
+            Some(own) if created != 0 && own.create_revision() != created => WriteOutcome::Failed(Unwritten::Deleted),
             Some(own) => {
                 self.created = own.create_revision();
                 self.modified = own.mod_revision();
                 // Without a request on its way, another owner of the key wrote this, and will delete it.
                 let is_written = (self.unsure || self.may_exist) && lease_of(&own) == lease.id && own.value() == value;
-                if is_written { Attempt::Written } else { Attempt::Again }
+                if is_written { WriteOutcome::Written } else { WriteOutcome::Again }
             }
         })
     }

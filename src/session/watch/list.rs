@@ -21,7 +21,7 @@ pub(crate) struct ListWatch {
     core: Arc<Core>,
     key: Key,
     scope: Scope,
-    signal: Arc<Signal>,
+    signal: Arc<ListSignal>,
     /// Something may have changed since the last read.
     due: bool,
     delays: Delays,
@@ -39,7 +39,7 @@ impl ListWatch {
     }
 
     fn new(core: &Arc<Core>, key: Key, scope: Scope) -> Self {
-        let signal = Arc::new(Signal::default());
+        let signal = Arc::new(ListSignal::default());
         // If the watch has already started, its earlier events went to others, so a read is due.
         let due = core.watches.watch(&key, scope, None, signal.clone()).is_some();
         Self { core: core.clone(), key, scope, signal, due, delays: retry::delays() }
@@ -110,18 +110,18 @@ impl fmt::Debug for ListWatch {
 }
 
 #[derive(Default)]
-struct Signal {
+struct ListSignal {
     changed: Notify,
     denied: Mutex<Option<Arc<str>>>,
 }
 
-impl Signal {
+impl ListSignal {
     fn denied(&self) -> Option<Arc<str>> {
         lock(&self.denied).clone()
     }
 }
 
-impl Watcher for Signal {
+impl Watcher for ListSignal {
     fn tell(self: Arc<Self>, notice: &Notice) {
         if let Notice::Denied { reason, .. } = notice {
             *lock(&self.denied) = Some(reason.clone());

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::ids::Ids;
-use super::{Request, Scope, Sending, State, Watches};
+use super::{QueuedWatch, Scope, Sending, WatchTable, Watches};
 use crate::client::kv::Epoch;
 use crate::client::watch_token::WatchToken;
 use crate::error::{Verdict, is_denial};
@@ -114,7 +114,7 @@ async fn open(core: &Core, token: WatchToken, epoch: Epoch) -> Result<Stream, St
     // A stream opens with its first watch. Every session watches its fence key.
     let (id, key) = {
         let mut state = core.watches.lock();
-        let State { fence_watch, watches, .. } = &mut *state;
+        let WatchTable { fence_watch, watches, .. } = &mut *state;
         let (key, _) = fence_watch.as_ref().expect("a session has a lease before a stream");
         let watch = watches.get_mut(key).expect("the watch of the fence key is kept even if etcd refuses it");
         watch.sent = true;
@@ -258,7 +258,7 @@ impl Stream {
     /// Handles a watch that etcd refused. A missing permission is final. After any other reason, a new stream may help.
     fn refused(&mut self, core: &Core, id: i64, reason: &str) -> Result<(), String> {
         let mut state = core.watches.lock();
-        let State { ids, fence_watch, watches, surplus, doubted, .. } = &mut *state;
+        let WatchTable { ids, fence_watch, watches, surplus, doubted, .. } = &mut *state;
         // etcd does not answer when a watch is cancelled that does not exist.
         if !self.cancelling.remove(&id) {
             surplus.retain(|other| *other != id);
@@ -287,6 +287,6 @@ impl Stream {
         state.last_id += 1;
         let id = state.last_id;
         self.probe = Probe::Sent { id, floor };
-        state.requests.push_back(Request::Probe(key, id));
+        state.requests.push_back(QueuedWatch::Probe(key, id));
     }
 }

@@ -11,7 +11,7 @@ use etcd_client::proto::{
 use tonic::Status;
 
 use super::lease::Leases;
-use super::store::{Change, Record, Records, Span, Store, Write};
+use super::store::{Change, KeyRange, Record, Records, Store, Write};
 use crate::name::Revision;
 
 const ASCEND: i32 = 1;
@@ -120,7 +120,7 @@ pub(super) fn range(store: &Store, now: Revision, request: &PbRangeRequest) -> P
         1.. if request.revision < now => Cow::Owned(store.past(request.revision)),
         _ => Cow::Borrowed(&store.live),
     };
-    let mut found: Vec<&Arc<Record>> = Span::new(&request.key, &request.range_end).of(&records).collect();
+    let mut found: Vec<&Arc<Record>> = KeyRange::new(&request.key, &request.range_end).of(&records).collect();
     let count = found.len();
     if request.count_only {
         found.clear();
@@ -180,7 +180,7 @@ pub(super) fn put(write: &mut Write<'_>, request: &PbPutRequest) -> PbPutRespons
 }
 
 pub(super) fn delete(write: &mut Write<'_>, request: &PbDeleteRequest) -> PbDeleteResponse {
-    let deleted = write.delete(Span::new(&request.key, &request.range_end));
+    let deleted = write.delete(KeyRange::new(&request.key, &request.range_end));
     PbDeleteResponse {
         header: header(write.revision()),
         deleted: deleted.len().try_into().unwrap_or(i64::MAX),

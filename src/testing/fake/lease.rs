@@ -21,7 +21,7 @@ const MAX_TTL: i64 = 9_000_000_000;
 const EXTENSION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Lease {
+pub(crate) struct FakeLease {
     pub(crate) ttl: i64,
     expires: Time,
     /// The revisions of the store between which it lived, so that it can be restored with a snapshot.
@@ -31,7 +31,7 @@ pub(crate) struct Lease {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
-    all: BTreeMap<i64, Lease>,
+    all: BTreeMap<i64, FakeLease>,
     last_id: i64,
 }
 
@@ -46,7 +46,7 @@ pub(crate) enum Renewal {
     Pending(Time),
 }
 
-impl Lease {
+impl FakeLease {
     fn refresh(&mut self, now: Time) {
         self.expires = now + Duration::from_secs(self.ttl.unsigned_abs());
     }
@@ -68,7 +68,7 @@ impl Leases {
             return Err(Status::failed_precondition("etcdserver: lease already exists"));
         }
         let id = if id == 0 { self.fresh_id() } else { id };
-        let mut lease = Lease { ttl: ttl.max(MIN_TTL), expires: now, granted: at, ended: None };
+        let mut lease = FakeLease { ttl: ttl.max(MIN_TTL), expires: now, granted: at, ended: None };
         lease.refresh(now);
         let ttl = lease.ttl;
         self.all.insert(id, lease);
@@ -83,7 +83,7 @@ impl Leases {
         self.last_id
     }
 
-    pub(crate) fn get(&self, id: i64) -> Option<&Lease> {
+    pub(crate) fn get(&self, id: i64) -> Option<&FakeLease> {
         self.all.get(&id).filter(|lease| lease.ended.is_none())
     }
 
@@ -94,7 +94,7 @@ impl Leases {
         living.into_iter().map(|(_, id)| id).collect()
     }
 
-    fn living(&self) -> impl Iterator<Item = (i64, &Lease)> {
+    fn living(&self) -> impl Iterator<Item = (i64, &FakeLease)> {
         self.all.iter().filter(|(_, lease)| lease.ended.is_none()).map(|(id, lease)| (*id, lease))
     }
 

@@ -12,8 +12,8 @@ use etcd_client::proto::{
 use tonic::Status;
 
 use super::lease::{Leases, Renewal, Time};
-use super::store::{Span, Store, Write};
-use super::watch::{StreamId, Told, Watches};
+use super::store::{KeyRange, Store, Write};
+use super::watch::{FakeWatches, StreamId, StreamResponse};
 use super::{kv, txn};
 use crate::name::Revision;
 
@@ -22,7 +22,7 @@ use crate::name::Revision;
 pub(crate) struct Model {
     pub(crate) store: Store,
     pub(crate) leases: Leases,
-    watches: Watches,
+    watches: FakeWatches,
     cluster: u64,
     /// How often it has elected a leader: itself, at every start.
     term: u64,
@@ -36,7 +36,7 @@ const VERSION: &str = "3.5.30";
 
 impl Model {
     pub(crate) fn new() -> Self {
-        Self { store: Store::new(), leases: Leases::default(), watches: Watches::default(), cluster: 1, term: 1 }
+        Self { store: Store::new(), leases: Leases::default(), watches: FakeWatches::default(), cluster: 1, term: 1 }
     }
 
     /// The header of a reply to a client.
@@ -149,7 +149,7 @@ impl Model {
         let keys = self.keys_of(id);
         self.write(|write| {
             for key in &keys {
-                write.delete(Span::new(key, &[]));
+                write.delete(KeyRange::new(key, &[]));
             }
         });
         self.leases.end(id, self.store.revision)
@@ -198,7 +198,7 @@ impl Model {
     }
 
     /// What the watches were told since this was last asked, in order.
-    pub(crate) fn take_told(&mut self) -> Vec<Told> {
+    pub(crate) fn take_told(&mut self) -> Vec<StreamResponse> {
         let mut told = self.watches.take_told();
         for (_, reply) in &mut told {
             reply.header = self.header(reply.header.as_ref().map_or(0, |header| header.revision));

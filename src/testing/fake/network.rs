@@ -29,7 +29,7 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(7);
 
 /// One client's connection.
 #[derive(Clone)]
-pub(super) struct Line {
+pub(super) struct FakeLine {
     pub(super) id: LineId,
     pub(super) server: Arc<Server>,
 }
@@ -54,7 +54,7 @@ fn broken() -> Status {
     Status::unknown("h2 protocol error: error reading a body from connection")
 }
 
-impl Line {
+impl FakeLine {
     /// Sends a request, and waits for the reply.
     pub(super) async fn call<T>(
         &self,

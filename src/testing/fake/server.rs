@@ -20,13 +20,13 @@ use crate::sync::lock;
 type Arrival = (Instant, PbWatchResponse);
 
 pub(super) struct Server {
-    state: Mutex<State>,
+    state: Mutex<ServerState>,
     pub(super) network: watch::Sender<Network>,
     wake: Arc<Notify>,
     start: Instant,
 }
 
-struct State {
+struct ServerState {
     model: Model,
     streams: BTreeMap<StreamId, UnboundedSender<Arrival>>,
     /// Whose request granted a lease.
@@ -55,7 +55,7 @@ impl Latency {
 
 impl Server {
     pub(super) fn new() -> Arc<Self> {
-        let state = State {
+        let state = ServerState {
             model: Model::new(),
             streams: BTreeMap::new(),
             grants: BTreeMap::new(),
@@ -144,12 +144,12 @@ impl Server {
         self.lock().latency.draw()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ServerState> {
         lock(&self.state)
     }
 }
 
-impl State {
+impl ServerState {
     /// Sends off what the watches were told.
     fn deliver(&mut self) {
         for (stream, reply) in self.model.take_told() {

@@ -13,7 +13,7 @@ use tonic_prost::ProstCodec;
 use tower::util::BoxCloneSyncService;
 use tower::{ServiceExt, service_fn};
 
-use super::network::{Line, Replies};
+use super::network::{FakeLine, Replies};
 
 type HttpRequest = http::Request<Body>;
 type HttpResponse = http::Response<Body>;
@@ -22,7 +22,7 @@ type HttpResponse = http::Response<Body>;
 const MAX_REQUEST: usize = 3 * 512 * 1024;
 
 /// What a client uses in place of a connection.
-pub(super) fn channel(line: Line) -> Channel {
+pub(super) fn channel(line: FakeLine) -> Channel {
     let service = service_fn(move |request: HttpRequest| {
         let line = line.clone();
         async move { Ok::<_, Infallible>(serve(&line, request).await) }
@@ -30,7 +30,7 @@ pub(super) fn channel(line: Line) -> Channel {
     Channel::Custom(BoxCloneSyncService::new(service.map_err(|never| match never {})))
 }
 
-async fn serve(line: &Line, request: HttpRequest) -> HttpResponse {
+async fn serve(line: &FakeLine, request: HttpRequest) -> HttpResponse {
     let path = request.uri().path().to_owned();
     match path.as_str() {
         "/etcdserverpb.KV/Range" => unary(request, |range| line.call(move |model, _| model.range(&range))).await,

@@ -30,7 +30,7 @@ pub(crate) struct Change {
 /// A key or a range of keys, by etcd's rule: an empty end means the key alone, an end of one zero byte means all keys
 /// from there on.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Span<'a> {
+pub(crate) struct KeyRange<'a> {
     key: &'a [u8],
     end: &'a [u8],
 }
@@ -58,7 +58,7 @@ pub(crate) struct Write<'a> {
     begun: usize,
 }
 
-impl<'a> Span<'a> {
+impl<'a> KeyRange<'a> {
     pub(crate) fn new(key: &'a [u8], end: &'a [u8]) -> Self {
         Self { key, end }
     }
@@ -142,7 +142,7 @@ impl Write<'_> {
     }
 
     /// Returns what was deleted.
-    pub(crate) fn delete(&mut self, span: Span<'_>) -> Vec<Arc<Record>> {
+    pub(crate) fn delete(&mut self, span: KeyRange<'_>) -> Vec<Arc<Record>> {
         let deleted: Vec<_> = span.of(&self.store.live).cloned().collect();
         let at = self.store.revision + 1;
         for record in &deleted {

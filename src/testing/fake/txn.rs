@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::kv::{self, header};
 use super::lease::Leases;
-use super::store::{Record, Span, Store, Write};
+use super::store::{KeyRange, Record, Store, Write};
 
 /// etcd's default limit.
 const MAX_OPS: usize = 128;
@@ -55,7 +55,7 @@ fn check_ops(request: &PbTxnRequest, limit: usize) -> Result<(), Status> {
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Vec<Span<'a>>,
+    deletes: Vec<KeyRange<'a>>,
 }
 
 impl<'a> Writes<'a> {
@@ -78,7 +78,7 @@ fn writes(ops: &[PbTxnRequestOp]) -> Result<Writes<'_>, Status> {
         if let PbTxnOpRequest::RequestDeleteRange(delete) = op
             && delete.range_end != [0]
         {
-            all.deletes.push(Span::new(&delete.key, &delete.range_end));
+            all.deletes.push(KeyRange::new(&delete.key, &delete.range_end));
         }
     }
     for op in ops() {
@@ -116,7 +116,7 @@ fn branch(request: &PbTxnRequest, succeeded: bool) -> impl Iterator<Item = &PbTx
 
 /// Whether it is true of every key in its range. What does not exist has revision, version and lease 0, and no value.
 fn holds(store: &Store, compare: &PbCompare) -> bool {
-    let mut found = Span::new(&compare.key, &compare.range_end).of(&store.live).peekable();
+    let mut found = KeyRange::new(&compare.key, &compare.range_end).of(&store.live).peekable();
     if found.peek().is_none() {
         return holds_for(None, compare);
     }

@@ -11,7 +11,7 @@ use etcd_client::proto::{PbEvent, PbWatchRequestUnion, PbWatchResponse};
 
 use super::kv::header;
 use super::lease::Time;
-use super::store::{Change, Span, Store};
+use super::store::{Change, KeyRange, Store};
 use crate::name::Revision;
 
 /// etcd serves the watches that are behind this often.
@@ -27,46 +27,46 @@ const NO_DELETE: i32 = 1;
 pub(crate) type StreamId = u64;
 
 /// A watch response on its way to a stream.
-pub(crate) type Told = (StreamId, PbWatchResponse);
+pub(crate) type StreamResponse = (StreamId, PbWatchResponse);
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watches {
-    streams: BTreeMap<StreamId, Stream>,
+pub(crate) struct FakeWatches {
+    streams: BTreeMap<StreamId, FakeStream>,
     last_stream: StreamId,
     /// When those that are behind are served, if there are any.
     pub(crate) next_due: Option<Time>,
-    told: Vec<Told>,
+    told: Vec<StreamResponse>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Stream {
-    watches: BTreeMap<i64, Watch>,
+struct FakeStream {
+    watches: BTreeMap<i64, FakeWatch>,
     next_id: i64,
 }
 
 #[derive(Clone, Debug)]
-struct Watch {
+struct FakeWatch {
     key: Vec<u8>,
     end: Vec<u8>,
     filters: Vec<i32>,
     prev_kv: bool,
     /// The first revision that it has not been told of.
     next: Revision,
-    progress: Progress,
+    progress: WatchProgress,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum WatchProgress {
     Synced,
     Behind,
     /// It is told nothing more, and keeps its id until the client cancels it, too.
     Compacted,
 }
 
-impl Watches {
+impl FakeWatches {
     pub(crate) fn open(&mut self) -> StreamId {
         self.last_stream += 1;
-        self.streams.insert(self.last_stream, Stream::default());
+        self.streams.insert(self.last_stream, FakeStream::default());
         self.last_stream
     }
 
@@ -84,7 +84,7 @@ impl Watches {
     }
 
     /// What was told since this was last asked.
-    pub(crate) fn take_told(&mut self) -> Vec<Told> {
+    pub(crate) fn take_told(&mut self) -> Vec<StreamResponse> {
         std::mem::take(&mut self.told)
     }
 
@@ -94,8 +94,9 @@ impl Watches {
         let reply = match request {
             PbWatchRequestUnion::CreateRequest(create) => {
                 let from = create.start_revision;
-                let progress = if from == 0 || from > store.revision { Progress::Synced } else { Progress::Behind };
-                let watch = Watch {
+                let progress =
+                    if from == 0 || from > store.revision { WatchProgress::Synced } else { WatchProgress::Behind };
+                let watch = FakeWatch {
                     // The smallest key.
                     key: if create.key.is_empty() { vec![0] } else { create.key },
                     end: create.range_end,
@@ -106,7 +107,7 @@ impl Watches {
                 };
                 match stream.create(create.watch_id, watch) {
                     Ok(watch_id) => {
-                        if progress == Progress::Behind {
+                        if progress == WatchProgress::Behind {
                             self.next_due.get_or_insert(after(now));
                         }
                         PbWatchResponse { watch_id, created: true, ..reply }
@@ -127,7 +128,8 @@ impl Watches {
                 PbWatchResponse { watch_id: cancel.watch_id, canceled: true, ..reply }
             }
             PbWatchRequestUnion::ProgressRequest(_) => {
-                let is_synced = |watch: &Watch| watch.progress == Progress::Synced && watch.next <= store.revision + 1;
+                let is_synced =
+                    |watch: &FakeWatch| watch.progress == WatchProgress::Synced && watch.next <= store.revision + 1;
                 if stream.watches.is_empty() || !stream.watches.values().all(is_synced) {
                     return;
                 }
@@ -140,7 +142,7 @@ impl Watches {
     /// Tells the watches that are up to date of the changes of one transaction.
     pub(crate) fn announce(&mut self, changes: &[Change], revision: Revision) {
         for (stream, id, watch) in each(&mut self.streams) {
-            if watch.progress == Progress::Synced {
+            if watch.progress == WatchProgress::Synced {
                 let events = watch.events(changes);
                 self.told.extend(tell(stream, id, events, revision));
             }
@@ -150,9 +152,10 @@ impl Watches {
     /// Serves the watches that are behind.
     pub(crate) fn catch_up(&mut self, store: &Store) {
         self.next_due = None;
-        for (stream, id, watch) in each(&mut self.streams).filter(|(.., watch)| watch.progress == Progress::Behind) {
+        for (stream, id, watch) in each(&mut self.streams).filter(|(.., watch)| watch.progress == WatchProgress::Behind)
+        {
             if watch.next < store.compacted {
-                watch.progress = Progress::Compacted;
+                watch.progress = WatchProgress::Compacted;
                 let header = header(0);
                 let compact_revision = store.compacted;
                 let reply =
@@ -162,7 +165,7 @@ impl Watches {
             }
             let events = watch.events(store.since(watch.next));
             watch.next = store.revision + 1;
-            watch.progress = Progress::Synced;
+            watch.progress = WatchProgress::Synced;
             self.told.extend(tell(stream, id, events, store.revision));
         }
     }
@@ -174,18 +177,18 @@ fn after(now: Time) -> Time {
     LOOP * u32::try_from(runs).unwrap_or(u32::MAX)
 }
 
-fn each(streams: &mut BTreeMap<StreamId, Stream>) -> impl Iterator<Item = (StreamId, i64, &mut Watch)> {
+fn each(streams: &mut BTreeMap<StreamId, FakeStream>) -> impl Iterator<Item = (StreamId, i64, &mut FakeWatch)> {
     let all = streams.iter_mut();
     all.flat_map(|(stream, all)| all.watches.iter_mut().map(|(id, watch)| (*stream, *id, watch)))
 }
 
-fn tell(stream: StreamId, watch_id: i64, events: Vec<PbEvent>, revision: Revision) -> Option<Told> {
+fn tell(stream: StreamId, watch_id: i64, events: Vec<PbEvent>, revision: Revision) -> Option<StreamResponse> {
     let header = header(revision);
     (!events.is_empty()).then(|| (stream, PbWatchResponse { header, watch_id, events, ..PbWatchResponse::default() }))
 }
 
-impl Stream {
-    fn create(&mut self, wanted: i64, watch: Watch) -> Result<i64, &'static str> {
+impl FakeStream {
+    fn create(&mut self, wanted: i64, watch: FakeWatch) -> Result<i64, &'static str> {
         if !watch.end.is_empty() && watch.end != [0] && watch.key >= watch.end {
             return Err("mvcc: watcher range is empty");
         }
@@ -206,9 +209,9 @@ impl Stream {
     }
 }
 
-impl Watch {
+impl FakeWatch {
     fn events(&self, changes: &[Change]) -> Vec<PbEvent> {
-        let span = Span::new(&self.key, &self.end);
+        let span = KeyRange::new(&self.key, &self.end);
         let heard = |change: &&Change| {
             let unwanted = if change.after.is_some() { NO_PUT } else { NO_DELETE };
             change.at >= self.next && span.contains(&change.key) && !self.filters.contains(&unwanted)
