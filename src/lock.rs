@@ -1,4 +1,4 @@
-//! The kinds of lock. They differ in whom a ticket has to wait for, which is their [rule](crate::engine::rule).
+//! The kinds of lock. They differ in whom a place has to wait for, which is their [rule](crate::engine::rule).
 
 pub(crate) mod grant;
 mod multi;

@@ -15,7 +15,7 @@ use crate::error::Result;
 /// A session with etcd: one lease, which a background task renews. All locks and elections need one.
 ///
 /// One session is enough for a process, however many locks it holds or waits for. It costs etcd one lease, one stream
-/// of renewals and one watch stream. Clones share the session.
+/// of renewals and one watch stream. Observers of elections open further watch streams. Clones share the session.
 ///
 /// If the lease is lost, the locks are lost, too. The session then gets a new lease, and you can lock again.
 ///

@@ -1,4 +1,4 @@
-//! Who waits for which key on the session's only watch stream. It does no I/O: [`stream`] does, or the simulator.
+//! Who waits for which key on the session's watch stream. It does no I/O: [`stream`] does, or the simulator.
 //!
 //! 1. A watch starts at the present revision. etcd serves watches that start earlier only every 100 ms. The watcher
 //!    learns from which revision on it gets all deletions, and reads what happened before.
