@@ -73,7 +73,7 @@ fn keys_that_were_handed_over_do_not_use_up_a_list() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 9], 1));
     play(&mut world, &[Release(0, AtOnce)]);
     world.calm_down();
-    for t in (1..7) {
+    for t in 1..7 {
         play(&mut world, &[Release(t, AtOnce)]);
     }
     play(&mut world, &[Break(0), Mend(0)]);

@@ -53,12 +53,12 @@ fn check_ops(request: &PbTxnRequest, limit: usize) -> Result<(), Status> {
 }
 
 #[derive(Default)]
-struct Writes<'a> {
+struct TxnWrites<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Vec<KeyRange<'a>>,
 }
 
-impl<'a> Writes<'a> {
+impl<'a> TxnWrites<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Status> {
         if self.deletes.iter().any(|span| span.contains(key)) || self.puts.contains(key) {
             return Err(Status::invalid_argument("etcdserver: duplicate key given in txn request"));
@@ -70,8 +70,8 @@ impl<'a> Writes<'a> {
 
 /// What the operations of one branch may write. No key may be put twice, or put and deleted; the branches of a
 /// transaction inside it exclude each other.
-fn writes(ops: &[PbTxnRequestOp]) -> Result<Writes<'_>, Status> {
-    let mut all = Writes::default();
+fn writes(ops: &[PbTxnRequestOp]) -> Result<TxnWrites<'_>, Status> {
+    let mut all = TxnWrites::default();
     let ops = || ops.iter().filter_map(|op| op.request.as_ref());
     for op in ops() {
         // etcd overlooks a range without an end.
