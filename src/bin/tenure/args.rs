@@ -10,7 +10,7 @@ use tenure::FencingToken;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Parser, Subcommand};
 
-use crate::options::{HoldOptions, Patience, Scope, duration, namespace};
+use crate::options::{HoldOptions, Patience, Scope, duration, listen_address, namespace};
 
 /// What `--help` prints after the options.
 const REFERENCE: &str = include_str!("help/reference.txt");
@@ -208,7 +208,7 @@ pub(crate) enum Request {
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
     /// The address and port to listen on.
-    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9460")]
+    #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9460", value_parser = listen_address)]
     pub(crate) listen: SocketAddr,
     #[command(flatten)]
     pub(crate) scope: Scope,
@@ -291,7 +291,7 @@ pub(crate) struct Elect {
     /// What the leader publishes, such as its address.
     pub(crate) value: String,
     /// Answer HTTP requests here: 200 while this process leads, else 503. For load balancers, not for readiness probes.
-    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub(crate) check: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) patience: Patience,

@@ -1,6 +1,7 @@
 //! The options that several commands share.
 
 use std::ffi::OsString;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -66,11 +67,24 @@ pub(crate) enum OnRevocation {
     Ignore,
 }
 
+/// Reads a number of seconds, or numbers with units in either case.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    match text.parse() {
-        Ok(seconds) => Ok(Duration::from_secs(seconds)),
-        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
+    if let Ok(seconds) = text.parse() {
+        return Ok(Duration::from_secs(seconds));
     }
+    if let Ok(seconds) = text.parse() {
+        return Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string());
+    }
+    if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("`M` can mean minutes or months: write `m` for minutes, or `d` for days".to_owned());
+    }
+    humantime::parse_duration(&text.to_lowercase()).map_err(|error| error.to_string())
+}
+
+/// Reads an address to listen on. Of the addresses of a name, it prefers IPv4, which every client of `localhost` tries.
+pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    let addresses = text.to_socket_addrs().map_err(|error| format!("{error}: write HOST:PORT"))?;
+    addresses.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| "the name has no address".to_owned())
 }
 
 /// Checks a namespace by the rules of the crate.
