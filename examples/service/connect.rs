@@ -2,15 +2,25 @@
 
 use std::{env, fs, io};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use tenure::etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
 use tenure::{SessionBuilder, connect_options};
 
 /// All of them. Only the first is needed.
-pub(crate) const VARIABLES: [&str; 6] =
+const VARIABLES: [&str; 6] =
     ["ETCDCTL_ENDPOINTS", "ETCDCTL_USER", "ETCDCTL_PASSWORD", "ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 
+/// Returns the names of all variables for `etcdctl` in the environment.
+pub(crate) fn etcdctl_variables() -> impl Iterator<Item = String> {
+    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.filter(|name| name.strip_prefix("ETCDCTL_").is_some_and(|rest| rest != "API") && variable(name).is_some())
+}
+
 pub(crate) fn session() -> anyhow::Result<SessionBuilder> {
+    // It may ask for TLS, and the password must not be sent in clear text instead.
+    if let Some(other) = etcdctl_variables().find(|name| !VARIABLES.contains(&name.as_str())) {
+        bail!("{other} is not supported: this service reads only {}", VARIABLES.join(", "));
+    }
     let endpoints = variable("ETCDCTL_ENDPOINTS").context("ETCDCTL_ENDPOINTS is not set")?;
     Ok(SessionBuilder::connect_with_fn(endpoints.split(',').collect::<Vec<_>>(), options))
 }
@@ -29,6 +39,8 @@ fn options() -> io::Result<ConnectOptions> {
             tls = tls.identity(Identity::from_pem(read(certificate)?, read(key)?));
         }
         options = options.with_tls(tls);
+    } else if certificate.is_some() || key.is_some() {
+        return Err(io::Error::other("ETCDCTL_CERT and ETCDCTL_KEY need ETCDCTL_CACERT"));
     }
     Ok(options)
 }

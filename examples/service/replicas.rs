@@ -49,7 +49,7 @@ pub(crate) async fn run(count: u16, first: u16) -> anyhow::Result<()> {
 impl Replica {
     fn start(port: u16, endpoints: &[String]) -> anyhow::Result<Self> {
         let mut command = Command::new(env::current_exe()?);
-        for variable in connect::VARIABLES {
+        for variable in connect::etcdctl_variables() {
             command.env_remove(variable);
         }
         let mut child = command

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::{env, fs};
 
 use crate::common::port::Port;
-use crate::common::{LIMIT, TestResult, until};
+use crate::common::{LIMIT, TestResult, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tenure::testing::Etcd;
@@ -209,6 +209,20 @@ async fn the_service_announces_the_address_at_which_others_reach_it() -> TestRes
     let announced = async || get(&url).await.is_ok_and(|(_, body)| body["leader"] == "10.0.0.7:8080");
     until("it leads", announced).await;
     service.stop().await?;
+    Ok(())
+}
+
+/// With each of these, `etcdctl` uses TLS. The service must not send its password in clear text instead.
+#[tokio::test]
+async fn the_service_refuses_a_variable_that_it_would_ignore() -> TestResult {
+    let etcd = Etcd::start().await?;
+    for (name, value) in [("ETCDCTL_INSECURE_TRANSPORT", "false"), ("ETCDCTL_CERT", "client.pem")] {
+        let mut service = command("service");
+        service.args(["--listen", "127.0.0.1:0"]).env("ETCDCTL_ENDPOINTS", etcd.endpoints().join(",")).env(name, value);
+        let ended = soon("it ends", service.output()).await?;
+        let said = String::from_utf8(ended.stderr)?;
+        assert!(!ended.status.success() && said.contains(name), "{said}");
+    }
     Ok(())
 }
 

@@ -14,3 +14,4 @@ mod serve;
 mod shown;
 mod terminal;
 mod top;
+mod variables;

@@ -162,7 +162,7 @@ fn containers() -> Vec<Container> {
 fn etcdctl_variables(file: &str) -> BTreeSet<String> {
     let text = read(file);
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    words.filter(|word| word.starts_with("ETCDCTL_")).map(str::to_owned).collect()
+    words.filter(|word| word.starts_with("ETCDCTL_") && !word.ends_with('_')).map(str::to_owned).collect()
 }
 
 #[test]

@@ -10,6 +10,7 @@ use tenure::FencingToken;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Parser, Subcommand};
 
+use crate::etcdctl::Variables;
 use crate::options::{HoldOptions, Patience, Scope, duration, listen_address, namespace};
 
 /// What `--help` prints after the options.
@@ -85,6 +86,8 @@ pub(crate) struct Common {
         global = true
     )]
     pub(crate) namespace: String,
+    #[arg(skip)]
+    pub(crate) etcdctl: Variables,
 }
 
 #[derive(Debug, Subcommand)]

@@ -122,8 +122,10 @@ fn options(common: &Common) -> Result<impl Fn() -> io::Result<ConnectOptions> + 
 }
 
 fn read_options(common: &Common) -> Result<ConnectOptions, Failure> {
-    let mut options =
-        tenure::connect_options().with_connect_timeout(common.dial_timeout).with_timeout(common.command_timeout);
+    let mut options = tenure::connect_options()
+        .with_connect_timeout(common.dial_timeout)
+        .with_timeout(common.command_timeout)
+        .with_keep_alive(common.etcdctl.ping_period, common.etcdctl.ping_limit);
     if let Some((user, password)) = credentials(common) {
         options = options.with_user(user, password);
     }
@@ -137,10 +139,10 @@ fn credentials(common: &Common) -> Option<(&str, &str)> {
     common.user.as_deref().zip(common.password.as_deref())
 }
 
-/// Returns `None` if all endpoints begin with `http://`, even if the environment has certificates.
+/// Returns `None` if all endpoints begin with `http://`, even if the environment asks for TLS. `etcdctl` does the same.
 fn tls(common: &Common) -> Result<Option<TlsOptions>, Failure> {
-    let Common { cacert, cert, key, endpoints, .. } = common;
-    let asked = cacert.is_some() || cert.is_some() || key.is_some();
+    let Common { cacert, cert, key, endpoints, etcdctl, .. } = common;
+    let asked = etcdctl.wants_tls || cacert.is_some() || cert.is_some() || key.is_some();
     let plain = endpoints.iter().all(|endpoint| endpoint.starts_with("http://"));
     let https = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
     if plain || !(asked || https) {

@@ -11,6 +11,7 @@ mod args;
 mod cluster;
 mod commands;
 mod connect;
+mod etcdctl;
 mod failure;
 mod files;
 mod log;
@@ -26,13 +27,13 @@ use std::process::ExitCode;
 
 use clap::builder::Resettable;
 use clap::error::ErrorKind;
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use rustix::process::Signal;
 use tenure::Endpoints as _;
 
-use args::{Arguments, Request};
+use args::{Arguments, Common, Request};
 use commands::{acquire, group, list, observe, revoke, serve, top};
-use failure::{Exit, Failure, OTHER, USAGE};
+use failure::{Exit, Failure, USAGE};
 use output::Output;
 use process::{kill_helper, launcher, terminal};
 
@@ -40,40 +41,12 @@ fn main() -> ExitCode {
     if let Some(code) = launcher::run_if_asked().or_else(kill_helper::run_if_asked) {
         return code.into();
     }
-    let Arguments { json, mut common, request } = arguments();
-    common.endpoints = common.endpoints.into_endpoints();
+    let matches = matches();
+    let Arguments { json, mut common, request } =
+        Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(json);
-    // Asks for the password before signals are handled, so that Ctrl-C still works.
-    if !matches!(request, Request::Completions { .. } | Request::Man { .. })
-        && let Err(failure) = connect::find_password(&mut common)
-    {
-        output.failure(&failure);
-        return failure.code.into();
-    }
-    // The session runs on the one worker thread. The future below runs on this thread.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let answered = match runtime {
-        Ok(runtime) => runtime.block_on(log::beside(output, async {
-            match request {
-                Request::Lock(lock) => acquire::lock(&common, lock, output).await,
-                Request::Elect(elect) => acquire::elect(&common, elect, output).await,
-                Request::Once(once) => acquire::once(&common, once, output).await,
-                Request::Observe { name } => observe::observe(&common, &name, output).await,
-                Request::Join(join) => group::join(&common, join, output).await,
-                Request::Members { name, watch } => group::members(&common, &name, watch, output).await,
-                Request::Partitions { name } => group::partitions(&common, &name, output).await,
-                Request::Ls(scope) => list::ls(&common, &scope, output).await,
-                Request::Show { name } => list::show(&common, &name, output).await,
-                Request::Serve(serve) => serve::serve(&common, serve, output).await,
-                Request::Top(top) => top::top(&common, top, output).await,
-                Request::Revoke(revoke) => revoke::revoke(&common, revoke, output).await,
-                Request::Completions { shell } => completions(shell),
-                Request::Man { command } => man(command.as_deref()),
-            }
-        })),
-        Err(error) => Err(Failure::new(OTHER, error)),
-    };
-    let exit = answered.unwrap_or_else(|failure| {
+    let exit = run(&mut common, request, &matches, output).unwrap_or_else(|failure| {
+        let failure = common.etcdctl.explain(failure);
         output.failure(&failure);
         Exit::Code(failure.code)
     });
@@ -83,9 +56,43 @@ fn main() -> ExitCode {
     exit.code().into()
 }
 
+fn run(common: &mut Common, request: Request, matches: &ArgMatches, output: Output) -> Result<Exit, Failure> {
+    if !matches!(request, Request::Completions { .. } | Request::Man { .. }) {
+        common.endpoints = (&common.endpoints).into_endpoints();
+        common.etcdctl = etcdctl::Variables::read(matches)?;
+        for message in etcdctl::ignored(&Arguments::command()) {
+            output.note(message);
+        }
+        // Asks for the password before signals are handled, so that Ctrl-C still works.
+        connect::find_password(common)?;
+    }
+    // The session runs on the one worker thread. The future below runs on this thread.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    runtime.block_on(log::beside(output, dispatch(common, request, output)))
+}
+
+async fn dispatch(common: &Common, request: Request, output: Output) -> Result<Exit, Failure> {
+    match request {
+        Request::Lock(lock) => acquire::lock(common, lock, output).await,
+        Request::Elect(elect) => acquire::elect(common, elect, output).await,
+        Request::Once(once) => acquire::once(common, once, output).await,
+        Request::Observe { name } => observe::observe(common, &name, output).await,
+        Request::Join(join) => group::join(common, join, output).await,
+        Request::Members { name, watch } => group::members(common, &name, watch, output).await,
+        Request::Partitions { name } => group::partitions(common, &name, output).await,
+        Request::Ls(scope) => list::ls(common, &scope, output).await,
+        Request::Show { name } => list::show(common, &name, output).await,
+        Request::Serve(serve) => serve::serve(common, serve, output).await,
+        Request::Top(top) => top::top(common, top, output).await,
+        Request::Revoke(revoke) => revoke::revoke(common, revoke, output).await,
+        Request::Completions { shell } => completions(shell),
+        Request::Man { command } => man(command.as_deref()),
+    }
+}
+
 /// Parses the command line. Empty variables count as unset. After `--` there must be a command: without this check, a
 /// script whose variable is empty would hold the lock until somebody stops it.
-fn arguments() -> Arguments {
+fn matches() -> ArgMatches {
     let command = Arguments::command().mut_args(|arg| match arg.get_env().and_then(env::var_os) {
         Some(value) if value.is_empty() => arg.env(Resettable::Reset),
         _ => arg,
@@ -94,7 +101,7 @@ fn arguments() -> Arguments {
     if separated.next().is_some() && separated.next().is_none() {
         Arguments::command().error(ErrorKind::MissingRequiredArgument, "there is no command after `--`").exit();
     }
-    Arguments::from_arg_matches(&command.get_matches()).unwrap_or_else(|error| error.exit())
+    command.get_matches()
 }
 
 fn completions(shell: clap_complete::Shell) -> Result<Exit, Failure> {
