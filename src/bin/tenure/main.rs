@@ -1,8 +1,8 @@
 //! The command `tenure`: locks and leadership on etcd, for scripts.
 //!
-//! It uses only the public interface of the crate, and three threads. The main thread starts the command and waits for
-//! it. The session runs on a thread of the runtime, so a blocked terminal cannot stop its renewals. The watchdog thread
-//! ends the command in time.
+//! It uses only the public interface of the crate. The main thread starts the command and waits for it. The session runs on
+//! a thread of its own, and the watchdog thread ends the command in time. Other threads print, so that an output that
+//! nobody reads stops none of these.
 
 #[cfg(not(unix))]
 compile_error!("the command needs a Unix, for process groups and signals");
@@ -21,6 +21,7 @@ mod output;
 #[path = "../../printable.rs"]
 mod printable;
 mod process;
+mod runtime;
 
 use std::env;
 use std::process::ExitCode;
@@ -66,9 +67,7 @@ fn run(common: &mut Common, request: Request, matches: &ArgMatches, output: Outp
         // Asks for the password before signals are handled, so that Ctrl-C still works.
         connect::find_password(common)?;
     }
-    // The session runs on the one worker thread. The future below runs on this thread.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    runtime.block_on(log::beside(output, dispatch(common, request, output)))
+    runtime::start()?.block_on(log::beside(output, dispatch(common, request, output)))
 }
 
 async fn dispatch(common: &Common, request: Request, output: Output) -> Result<Exit, Failure> {
