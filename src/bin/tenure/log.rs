@@ -12,7 +12,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::output::Output;
 
-/// Runs `work`, and prints warnings meanwhile. The session's thread only sends them, so a blocked terminal cannot stop it.
+/// Runs `work`, and prints warnings meanwhile. The session's thread only sends them, and never waits for the output.
 pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> T {
     let (sender, mut warnings) = unbounded_channel();
     let wanted =

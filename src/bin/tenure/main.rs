@@ -22,6 +22,7 @@ mod output;
 mod printable;
 mod process;
 mod runtime;
+mod stderr;
 
 use std::env;
 use std::process::ExitCode;
@@ -84,8 +85,8 @@ async fn dispatch(common: &Common, request: Request, output: Output) -> Result<E
         Request::Serve(serve) => serve::serve(common, serve, output).await,
         Request::Top(top) => top::top(common, top, output).await,
         Request::Revoke(revoke) => revoke::revoke(common, revoke, output).await,
-        Request::Completions { shell } => completions(shell),
-        Request::Man { command } => man(command.as_deref()),
+        Request::Completions { shell } => completions(shell).await,
+        Request::Man { command } => man(command.as_deref()).await,
     }
 }
 
@@ -103,13 +104,13 @@ fn matches() -> ArgMatches {
     command.get_matches()
 }
 
-fn completions(shell: clap_complete::Shell) -> Result<Exit, Failure> {
+async fn completions(shell: clap_complete::Shell) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "tenure", &mut script);
-    output::write(&script).map(|()| Exit::SUCCESS)
+    output::write(script).await.map(|()| Exit::SUCCESS)
 }
 
-fn man(of: Option<&str>) -> Result<Exit, Failure> {
+async fn man(of: Option<&str>) -> Result<Exit, Failure> {
     let mut whole = Arguments::command();
     whole.build();
     let command = match of {
@@ -121,5 +122,5 @@ fn man(of: Option<&str>) -> Result<Exit, Failure> {
     };
     let mut page = Vec::new();
     clap_mangen::Man::new(command).render(&mut page)?;
-    output::write(&page).map(|()| Exit::SUCCESS)
+    output::write(page).await.map(|()| Exit::SUCCESS)
 }

@@ -2,6 +2,9 @@
 //!
 //! Other clients write names, identities and values, and a terminal obeys control characters in them. So everything is
 //! escaped here. A parser still reads from the JSON exactly what etcd has.
+//!
+//! An output that nobody reads holds up no lock and no signal: a result is a future that can be dropped, and an event or a
+//! message waits for a second at most.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Write as _};
@@ -9,11 +12,14 @@ use std::io::{self, ErrorKind, Write as _};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 use tenure::{Loss, Revocation};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::cluster::queues;
 use crate::failure::{Exit, Failure, NO_READER};
 use crate::printable::printable;
 use crate::process::held::Hold;
+use crate::stderr::{self, STALL};
 
 /// The output format.
 #[derive(Clone, Copy, Debug)]
@@ -36,17 +42,22 @@ impl Output {
     }
 
     /// Prints one line of the result on standard output.
-    pub(crate) fn line(self, text: impl fmt::Display, object: &Value) -> Result<(), Failure> {
-        write(self.render(text, object).as_bytes())
+    pub(crate) async fn line(self, text: impl fmt::Display, object: &Value) -> Result<(), Failure> {
+        write(self.render(text, object).into_bytes()).await
+    }
+
+    /// Prints one line on standard output, for a caller that has more to do. If nobody reads it soon, it is written later.
+    pub(crate) async fn event(self, text: impl fmt::Display, object: &Value) -> Result<(), Failure> {
+        timeout(STALL, self.line(text, object)).await.unwrap_or(Ok(()))
     }
 
     /// Prints the whole result on standard output.
-    pub(crate) fn table<const N: usize>(self, table: &Table<N>) -> Result<Exit, Failure> {
+    pub(crate) async fn table<const N: usize>(self, table: &Table<N>) -> Result<Exit, Failure> {
         let text = match self {
             Self::Text => table.to_string(),
             Self::Json => self.render("", &Value::from(table.objects.clone())),
         };
-        write(text.as_bytes())?;
+        write(text.into_bytes()).await?;
         Ok(Exit::SUCCESS)
     }
 
@@ -71,16 +82,21 @@ impl Output {
         }
     }
 
-    /// Reports what happened to a hold. While a command runs, standard output belongs to it: then this uses standard
-    /// error, and as text it reports only a loss.
-    pub(crate) fn hold(self, told: HoldEvent, hold: &Hold, beside_command: bool) {
+    /// Reports on standard output what happened to a hold without a command.
+    pub(crate) async fn hold(self, told: HoldEvent, hold: &Hold) {
         let (text, object) = describe(told, hold);
-        match self {
-            Self::Text if beside_command && matches!(told, HoldEvent::Lost(_)) => self.note(text),
-            Self::Text if beside_command => {}
-            _ if beside_command => self.aside(text, &object),
-            // Nobody reads it: no reason to give up the hold.
-            _ => drop(self.line(text, &object)),
+        // Nobody reads it: no reason to give up the hold.
+        let _ = self.event(text, &object).await;
+    }
+
+    /// Reports on standard error what happened to a hold, because standard output belongs to the command. As text it
+    /// reports only a loss.
+    pub(crate) fn hold_aside(self, told: HoldEvent, hold: &Hold) {
+        let (text, object) = describe(told, hold);
+        match (self, told) {
+            (Self::Json, _) => self.aside(text, &object),
+            (Self::Text, HoldEvent::Lost(_)) => self.note(text),
+            (Self::Text, _) => {}
         }
     }
 
@@ -93,15 +109,18 @@ impl Output {
 
     /// Prints one line on standard error.
     pub(crate) fn aside(self, text: impl fmt::Display, object: &Value) {
-        // Nowhere is left to say that this failed.
-        let _ = io::stderr().lock().write_all(self.render(text, object).as_bytes());
+        stderr::print(self.render(text, object));
     }
 }
 
-/// Writes to standard output.
-pub(crate) fn write(text: &[u8]) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
-    out.write_all(text).and_then(|()| out.flush()).map_err(|error| match error.kind() {
+/// Writes to standard output. If the future is dropped, the text is still written.
+pub(crate) async fn write(text: Vec<u8>) -> Result<(), Failure> {
+    let written = spawn_blocking(move || {
+        let mut out = io::stdout().lock();
+        out.write_all(&text)?;
+        out.flush()
+    });
+    written.await.map_err(io::Error::from)?.map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::new(NO_READER, error),
         _ => error.into(),
     })

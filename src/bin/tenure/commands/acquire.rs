@@ -244,8 +244,6 @@ async fn wait(
     match waited {
         Waited::Held(hold) => {
             hold.safe(session).await.map_err(|loss| Failure::of(name, &loss.into()))?;
-            let aside = !options.command.is_empty();
-            output.hold(HoldEvent::Held, &hold, aside);
             Ok(Some(hold))
         }
         Waited::HasRun => {
@@ -270,6 +268,7 @@ async fn until_interrupted(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
+    output.hold(HoldEvent::Held, &hold).await;
     let told_to_let_go = async {
         output.revocation(&hold, &hold.revocation_requested().await);
         if options.on_revocation == OnRevocation::Ignore {
@@ -282,7 +281,7 @@ async fn until_interrupted(
         () = told_to_let_go => None,
     };
     if let Some(loss) = lost {
-        output.hold(HoldEvent::Lost(loss), &hold, false);
+        output.hold(HoldEvent::Lost(loss), &hold).await;
         return Ok(Exit::Code(LOST));
     }
     let (name, (text, object)) = (hold.name().to_owned(), describe(HoldEvent::Released, &hold));
@@ -292,6 +291,6 @@ async fn until_interrupted(
         signal = signals.ending() => return Ok(Exit::by(signal)),
     }
     // Nobody may read it any more.
-    let _ = output.line(text, &object);
+    let _ = output.event(text, &object).await;
     Ok(Exit::SUCCESS)
 }

@@ -31,7 +31,7 @@ pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<
     };
     let mut ended = if command.is_empty() {
         let object = json!({ "event": "joined", "name": name, "lease": format!("{:x}", session.lease_id()) });
-        output.line(format_args!("joined {name}"), &object)?;
+        output.event(format_args!("joined {name}"), &object).await?;
         signals.ending().await;
         Ok(Exit::SUCCESS)
     } else {
@@ -63,12 +63,12 @@ pub(crate) async fn members(common: &Common, name: &str, watch: bool, output: Ou
     observing(common, async |session| {
         let group = session.group(name);
         if !watch {
-            return output.table(&table(&group.members().await.map_err(failed)?));
+            return output.table(&table(&group.members().await.map_err(failed)?)).await;
         }
         let mut seen = group.observe().await.map_err(failed)?;
         while let Some(members) = seen.next().await {
             let members = members.map_err(failed)?;
-            output.table(&table(&members))?;
+            output.table(&table(&members)).await?;
             output.note(format_args!("{name}: {} members", members.len()));
         }
         Err(Failure::new(OTHER, format_args!("{name}: the observation has ended")))
@@ -94,7 +94,7 @@ pub(crate) async fn partitions(common: &Common, name: &str, output: Output) -> R
         let mut members = members.iter().filter(|member| member.kind() == Some(Kind::Member));
         let Some(count) = members.find_map(|member| member.capacity()) else {
             output.note(format_args!("{name}: nobody works on its partitions"));
-            return output.table(&Table::<0>::new([]));
+            return output.table(&Table::<0>::new([])).await;
         };
         if count > PARTITIONS {
             let why =
@@ -111,7 +111,7 @@ pub(crate) async fn partitions(common: &Common, name: &str, output: Output) -> R
             let row = [partition.to_string(), dash(holder), dash(token.as_deref()), dash(*next), value];
             table.row(row, json!(share));
         }
-        output.table(&table)
+        output.table(&table).await
     })
     .await
 }

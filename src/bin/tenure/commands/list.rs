@@ -30,7 +30,7 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
     }
     // A program gets every partition.
     queues(&model).into_iter().for_each(|queue| table.object(queue));
-    output.table(&table)
+    output.table(&table).await
 }
 
 pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
@@ -79,7 +79,7 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
     if queue.places().is_empty() {
         output.note(format_args!("{name}: nobody holds it and nobody waits"));
     }
-    output.table(&table)
+    output.table(&table).await
 }
 
 /// All names, each with everybody in its queue.

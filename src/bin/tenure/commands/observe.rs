@@ -28,9 +28,9 @@ pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Resu
                         "token": i64::from(token), "lease": format!("{:x}", leader.lease()),
                     });
                     let object = with_field(object, "value_base64", base64_unless_text(leader.value()));
-                    output.line(format_args!("leader {name} token {token}: {value}"), &object)?;
+                    output.line(format_args!("leader {name} token {token}: {value}"), &object).await?;
                 }
-                _ => output.line(format_args!("vacant {name}"), &json!({ "event": "vacant", "name": name }))?,
+                _ => output.line(format_args!("vacant {name}"), &json!({ "event": "vacant", "name": name })).await?,
             }
         }
         Err(Failure::new(OTHER, format_args!("{name}: the observation has ended")))

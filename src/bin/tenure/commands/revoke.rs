@@ -46,7 +46,7 @@ async fn force(session: &Session, name: &str, token: FencingToken, output: Outpu
         return Err(Failure::new(OTHER, format_args!("{name}: nobody holds it with token {token}")));
     }
     let object = json!({ "event": "ended", "name": name, "token": i64::from(token) });
-    output.line(format_args!("ended {name} token {token}"), &object)?;
+    output.line(format_args!("ended {name} token {token}"), &object).await?;
     Ok(Exit::SUCCESS)
 }
 
@@ -61,7 +61,7 @@ async fn ask(session: &Session, revoke: &Revoke, output: Output) -> Result<Exit,
     for holder in &asked {
         let (who, token) = (holder.identity(), holder.token());
         let object = json!({ "event": "asked", "name": name, "identity": who, "token": i64::from(token) });
-        output.line(format_args!("asked {who} token {token}"), &object)?;
+        output.line(format_args!("asked {who} token {token}"), &object).await?;
     }
     let gone = async {
         loop {
@@ -76,6 +76,6 @@ async fn ask(session: &Session, revoke: &Revoke, output: Output) -> Result<Exit,
         Ok(gone) => gone?,
         Err(_) => return Err(Failure::new(NOT_FREE, format_args!("{name}: still held"))),
     }
-    output.line(format_args!("released {name}"), &json!({ "event": "released", "name": name }))?;
+    output.line(format_args!("released {name}"), &json!({ "event": "released", "name": name })).await?;
     Ok(Exit::SUCCESS)
 }

@@ -5,7 +5,7 @@ use tenure::{Schedule, Session};
 
 use crate::failure::{Exit, Failure};
 use crate::options::HoldOptions;
-use crate::output::{HoldEvent, Output};
+use crate::output::Output;
 use crate::process::held::Hold;
 use crate::process::run;
 use crate::process::signals::Signals;
@@ -25,7 +25,6 @@ pub(crate) async fn follow(
             next = next(session, &mut schedule) => next?,
         };
         let name = hold.name().to_owned();
-        output.hold(HoldEvent::Held, &hold, true);
         match run::command(session, hold, options, signals, output).await {
             Ok(Exit::SUCCESS) => {}
             Ok(exit) => output.note(format_args!("{name}: slot {slot} has failed with exit code {}", exit.code())),

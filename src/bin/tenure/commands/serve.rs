@@ -49,7 +49,8 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
             "there is no authentication: whoever reaches {address} can read all names, holders and values"
         ));
     }
-    output.line(format_args!("http://{address}/"), &json!({ "event": "serving", "address": address.to_string() }))?;
+    let object = json!({ "event": "serving", "address": address.to_string() });
+    output.event(format_args!("http://{address}/"), &object).await?;
 
     let (publisher, shown) = watch::channel(Arc::new(Shown::default()));
     let (questions, mut asked) = mpsc::channel(16);

@@ -60,7 +60,11 @@ async fn watch(common: &Common, top: Top, output: Output) -> Result<Exit, Failur
     };
     match output {
         Output::Text => show(live, &top.scope.prefix, signals).await,
-        Output::Json => print(live, top.count, signals, output).await,
+        Output::Json => tokio::select! {
+            biased;
+            signal = signals.next() => Ok(Exit::by(signal)),
+            printed = print(live, top.count, output) => printed,
+        },
     }
 }
 
@@ -102,7 +106,7 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
 }
 
 /// Prints a document a second: `count` of them, or without end.
-async fn print(mut live: Live, count: Option<u64>, mut signals: Signals, output: Output) -> Result<Exit, Failure> {
+async fn print(mut live: Live, count: Option<u64>, output: Output) -> Result<Exit, Failure> {
     let (mut periods, mut asks) = (ticks(PERIOD), ticks(TICK));
     // The first one comes at once.
     periods.tick().await;
@@ -110,11 +114,10 @@ async fn print(mut live: Live, count: Option<u64>, mut signals: Signals, output:
     while left != Some(0) {
         tokio::select! {
             biased;
-            signal = signals.next() => return Ok(Exit::by(signal)),
             _ = periods.tick() => {
                 live.model.tick(Instant::now());
                 let document = document(&live);
-                output.line("", &document)?;
+                output.line("", &document).await?;
                 left = left.map(|left| left - 1);
             }
             _ = asks.tick() => {

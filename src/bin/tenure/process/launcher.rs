@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, getpgrp, getpid, getppid};
 use super::terminal::{self, Terminal};
 use crate::failure::{LOST, NOT_EXECUTABLE, NOT_FOUND};
 use crate::printable::printable;
+use crate::stderr;
 
 /// Checked before the command line is parsed, so that no variable can interfere.
 const ASKED: &str = "__exec-as-child-of";
@@ -59,7 +60,7 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     let program = args.next()?;
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(at_death) {
-        eprintln!("tenure: cannot tie the command to this process: {error}");
+        stderr::print(format!("tenure: cannot tie the command to this process: {error}\n"));
         return Some(NOT_EXECUTABLE);
     }
     #[cfg(not(target_os = "linux"))]
@@ -75,6 +76,6 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     }
     set_terminal_stops(false);
     let error = Command::new(&program).args(args).exec();
-    eprintln!("tenure: {}: {error}", printable(&program.to_string_lossy()));
+    stderr::print(format!("tenure: {}: {error}\n", printable(&program.to_string_lossy())));
     Some(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
 }

@@ -28,13 +28,14 @@ pub(crate) async fn command(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
+    output.hold_aside(HoldEvent::Held, &hold);
     let hold = Arc::new(hold);
     let ended = watch(session, &hold, options, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
     let exit = ended.exit();
     if ended.was_lost {
         match timeout(2 * KILL, hold.lost()).await {
-            Ok(loss) => output.hold(HoldEvent::Lost(loss), &hold, true),
+            Ok(loss) => output.hold_aside(HoldEvent::Lost(loss), &hold),
             Err(_) => output.note(format_args!("{}: renewed just after the command was killed", hold.name())),
         }
         return Ok(exit);

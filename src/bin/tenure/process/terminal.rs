@@ -60,7 +60,7 @@ impl Terminal {
     /// Restores the settings of the terminal, in case the command was killed before it could do so.
     pub(crate) fn restore(&self) {
         if let Some(modes) = self.modes.as_ref().filter(|_| self.is_ours()) {
-            let _ = tcsetattr(&self.device, OptionalActions::Drain, modes);
+            let _ = tcsetattr(&self.device, OptionalActions::Now, modes);
         }
     }
 
