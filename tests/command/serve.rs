@@ -614,7 +614,7 @@ async fn a_named_host_is_refused_on_loopback() -> TestResult {
     .await
 }
 
-/// More connections than are served at once wait; they do not take those away that are open.
+/// More connections than are served at once wait, until one of those has been silent for some seconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_are_limited() -> TestResult {
     on_etcd(async |world| {
@@ -625,8 +625,8 @@ async fn connections_are_limited() -> TestResult {
         }
         let waits = tokio::time::timeout(Duration::from_millis(300), server.get("/healthz")).await;
         assert!(waits.is_err(), "it was served beside 300 others");
-        drop(idle);
         assert!(soon("the answer", server.get("/healthz")).await?.head.starts_with("http/1.1 200"));
+        drop(idle);
         Ok(())
     })
     .await

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -20,7 +21,8 @@ pub(crate) struct Check(Arc<OnceLock<Lost>>);
 impl Check {
     /// Answers every method and path until the process ends. By default, HAProxy sends `OPTIONS /`.
     pub(crate) async fn listen(self, address: SocketAddr, output: Output) -> Result<(), Failure> {
-        let (listener, address) = LimitedListener::bind(address).await?;
+        // A balancer does not wait, so any idle connection is closed for it.
+        let (listener, address) = LimitedListener::bind(address, Duration::ZERO).await?;
         let object = json!({ "event": "serving", "address": address.to_string() });
         output.aside(format_args!("tenure: answering checks at http://{address}/"), &object);
         tokio::spawn(axum::serve(listener, Router::new().fallback(async move || self.answer())).into_future());

@@ -1,10 +1,10 @@
-//! A listener that keeps a limited number of connections open. Further ones wait until another one is closed. Connections
-//! that stay silent are closed.
+//! A listener that keeps a limited number of connections open. If a further one comes, it closes the one that has been
+//! silent for the longest time.
 
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use crate::failure::{Failure, OTHER};
 
@@ -23,35 +23,79 @@ const CONNECTIONS: usize = 256;
 /// its connection.
 const SILENCE: Duration = Duration::from_secs(90);
 
+/// How soon a connection that waits looks again for one that can be closed.
+const RETRY: Duration = Duration::from_millis(100);
+
 pub(crate) struct LimitedListener {
     listener: TcpListener,
     free: Arc<Semaphore>,
+    open: Vec<Weak<SilenceTimer>>,
+    /// A connection is closed for another one only if it has been silent for this long.
+    protected: Duration,
 }
 
 pub(crate) struct Connection {
     stream: TcpStream,
-    silence: Pin<Box<Sleep>>,
+    timer: Arc<SilenceTimer>,
     _counted: OwnedSemaphorePermit,
+}
+
+/// Ends a connection when it fires.
+struct SilenceTimer(Mutex<Pin<Box<Sleep>>>);
+
+impl SilenceTimer {
+    fn sleep(&self) -> MutexGuard<'_, Pin<Box<Sleep>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remaining(&self) -> Duration {
+        self.sleep().deadline().saturating_duration_since(Instant::now())
+    }
+
+    fn fire_after(&self, time: Duration) {
+        self.sleep().as_mut().reset(Instant::now() + time);
+    }
 }
 
 impl Connection {
     /// Returns the result of a read or write, or an error if there was none for too long.
     fn limit<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_ready() {
-            self.silence.as_mut().reset(Instant::now() + SILENCE);
+            self.timer.fire_after(SILENCE);
             return done;
         }
-        self.silence.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        self.timer.sleep().as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
 impl LimitedListener {
     /// Also returns the address, in which port 0 is replaced.
-    pub(crate) async fn bind(address: SocketAddr) -> Result<(Self, SocketAddr), Failure> {
+    pub(crate) async fn bind(address: SocketAddr, protected: Duration) -> Result<(Self, SocketAddr), Failure> {
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| Failure::new(OTHER, format_args!("{address}: {error}")))?;
         let address = listener.local_addr()?;
-        Ok((Self { listener, free: Arc::new(Semaphore::new(CONNECTIONS)) }, address))
+        Ok((Self { listener, free: Arc::new(Semaphore::new(CONNECTIONS)), open: Vec::new(), protected }, address))
+    }
+
+    /// Waits until there is room for one more connection.
+    async fn room(&self) -> OwnedSemaphorePermit {
+        loop {
+            if self.free.available_permits() == 0 {
+                self.close_most_silent();
+            }
+            if let Ok(counted) = timeout(RETRY, self.free.clone().acquire_owned()).await {
+                return counted.expect("the semaphore is never closed");
+            }
+        }
+    }
+
+    fn close_most_silent(&self) {
+        let timers = self.open.iter().filter_map(Weak::upgrade);
+        if let Some(timer) = timers.min_by_key(|timer| timer.sleep().deadline())
+            && timer.remaining() + self.protected <= SILENCE
+        {
+            timer.fire_after(Duration::ZERO);
+        }
     }
 }
 
@@ -60,9 +104,12 @@ impl Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let counted = self.free.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (stream, address) = Listener::accept(&mut self.listener).await;
-        (Connection { stream, silence: Box::pin(sleep(SILENCE)), _counted: counted }, address)
+        let counted = self.room().await;
+        let timer = Arc::new(SilenceTimer(Mutex::new(Box::pin(sleep(SILENCE)))));
+        self.open.retain(|timer| timer.strong_count() > 0);
+        self.open.push(Arc::downgrade(&timer));
+        (Connection { stream, timer, _counted: counted }, address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -99,14 +146,13 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::time::timeout;
 
     use super::*;
 
     /// Otherwise peers that have vanished would keep everybody else out.
     #[tokio::test(start_paused = true)]
     async fn a_connection_ends_after_a_long_silence() -> io::Result<()> {
-        let (mut listener, address) = LimitedListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let (mut listener, address) = LimitedListener::bind(([127, 0, 0, 1], 0).into(), Duration::ZERO).await.unwrap();
         let mut peer = TcpStream::connect(address).await?;
         let (mut connection, _) = listener.accept().await;
         for _ in 0..2 {

@@ -32,6 +32,9 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// How often a lease is asked for, at most.
 const ASK_PERIOD: Duration = Duration::from_millis(50);
 
+/// A connection that has been silent for so long is no open page, and may be closed for another one.
+const IDLE: Duration = Duration::from_secs(5);
+
 pub(crate) async fn serve(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
     // What follows etcd runs beside the server, and ends with it.
     LocalSet::new().run_until(run(common, serve, output)).await
@@ -39,7 +42,7 @@ pub(crate) async fn serve(common: &Common, serve: Serve, output: Output) -> Resu
 
 async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(&ENDING)?;
-    let (listener, address) = LimitedListener::bind(serve.listen).await?;
+    let (listener, address) = LimitedListener::bind(serve.listen, IDLE).await?;
     let mut live = tokio::select! {
         live = Live::start(common, &serve.scope) => live?,
         signal = signals.next() => return Ok(Exit::by(signal)),
