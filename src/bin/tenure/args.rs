@@ -98,7 +98,8 @@ pub(crate) enum Request {
     /// `etcdctl lock` wait in the same queue. Then it runs CMD. Without CMD it holds the lock until Ctrl-C.
     ///
     /// CMD can use the terminal. It runs in a process group of its own, and `tenure` forwards signals to that group. The
-    /// lock is released when CMD ends, even if it left processes in the background.
+    /// lock is released when CMD ends, even if it left processes in the background. After a signal that ends programs, such
+    /// as SIGTERM, the lock is held until all processes of the group have ended.
     ///
     /// Ctrl-Z stops CMD and `tenure`, which then cannot renew the lease. `tenure` prints how many seconds you have to
     /// continue them, for example with `fg`. After that, CMD is killed.
@@ -119,7 +120,7 @@ pub(crate) enum Request {
     /// Run a command on one machine for each slot, such as each hour
     ///
     /// For jobs that cron starts on several machines at once. One of them runs CMD. The others wait until CMD has ended, and
-    /// return 0 without running it. If CMD fails, or its machine crashes, the next one runs it.
+    /// return 0 without running it. If CMD fails, is told to end, or its machine crashes, the next one runs it.
     ///
     /// With --every it needs no cron, and runs until a signal ends it. It makes up for the last slot that was missed, so a
     /// new job runs at once. All machines together try a slot five times.

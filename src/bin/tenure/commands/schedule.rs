@@ -30,7 +30,7 @@ pub(crate) async fn follow(
             Ok(exit) => output.note(format_args!("{name}: slot {slot} has failed with exit code {}", exit.code())),
             Err(failure) => output.note(format_args!("{} (slot {slot})", failure.message)),
         }
-        if let Some(signal) = signals.told_to_end.or(signals.command_interrupted.then_some(Signal::INT)) {
+        if let Some(signal) = signals.told_to_end().or(signals.command_interrupted.then_some(Signal::INT)) {
             return Ok(Exit::by(signal));
         }
         // A signal that is noticed late ends the schedule, too.

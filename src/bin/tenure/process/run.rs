@@ -6,7 +6,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 
 use rustix::process::Signal;
-use tenure::Session;
+use tenure::{Error, Loss, Session};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
@@ -32,19 +32,32 @@ pub(crate) async fn command(
     let hold = Arc::new(hold);
     let ended = watch(session, &hold, options, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
-    let exit = ended.exit();
     if ended.was_lost {
         match timeout(2 * KILL, hold.lost()).await {
             Ok(loss) => output.hold_aside(HoldEvent::Lost(loss), &hold),
             Err(_) => output.note(format_args!("{}: renewed just after the command was killed", hold.name())),
         }
-        return Ok(exit);
+        return Ok(Exit::Code(LOST));
     }
-    let (name, records) = (hold.name().to_owned(), matches!(hold, Hold::Slot(_)));
+    let mut exit = ended.exit();
+    if matches!(hold, Hold::Slot(_)) && ended.was_told_to_end && exit == Exit::SUCCESS {
+        // Well-behaved programs return 0 after SIGTERM, however much work is left.
+        output.note(format_args!("{}: the command was told to end, so its run does not count as done", hold.name()));
+        exit = signals.told_to_end().map_or(Exit::Code(LOST), Exit::by);
+    }
+    release(hold, exit, signals, output).await
+}
+
+/// Releases the hold after a command that has ended as `exit` says. Returns how this process ends.
+async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) -> Result<Exit, Failure> {
+    let name = hold.name().to_owned();
+    let records = matches!(hold, Hold::Slot(_));
     let (why, exit) = tokio::select! {
         biased;
         released = hold.release(exit.code()) => match released {
             Ok(()) => return Ok(exit),
+            // etcd says that the hold had ended. Somebody else may have worked beside the command.
+            Err(error @ Error::Lost(Loss::Deleted | Loss::Revoked | Loss::Rewound)) => (error.to_string(), Exit::Code(LOST)),
             Err(error) => (error.to_string(), exit),
         },
         signal = signals.ending() => ("interrupted".to_owned(), exit.interrupted_by(signal)),
@@ -80,16 +93,18 @@ fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Ou
     Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env).envs(own), Some((hold, session.ttl())), output)
 }
 
-struct Ended {
+/// How a command has ended.
+struct Outcome {
     status: ExitStatus,
     escalation: Escalation,
     was_lost: bool,
+    was_told_to_end: bool,
 }
 
-impl Ended {
+impl Outcome {
+    /// How this process ends, unless the hold was lost.
     fn exit(&self) -> Exit {
         match Exit::of(self.status) {
-            _ if self.was_lost => Exit::Code(LOST),
             Exit::SUCCESS => Exit::SUCCESS,
             _ if self.escalation > Escalation::Nothing => Exit::Code(LOST),
             exit => exit,
@@ -104,7 +119,7 @@ async fn watch(
     options: &HoldOptions,
     signals: &mut Signals,
     output: Output,
-) -> Result<Ended, Failure> {
+) -> Result<Outcome, Failure> {
     let job = start(session, hold, &options.command, output);
     let mut job = job.map_err(|error| Failure::new(OTHER, format_args!("cannot start a process: {error}")))?;
     let (escalations, mut done) = unbounded_channel();
@@ -146,10 +161,11 @@ async fn watch(
     }
     let was_lost = !hold.is_valid();
     let escalation = watchdog.stop();
-    if was_lost || escalation > Escalation::Nothing {
+    let was_told_to_end = job.group.was_told_to_end();
+    if was_lost || was_told_to_end || escalation > Escalation::Nothing {
         // Kill what the command has started and left running.
         job.group.signal(Signal::KILL);
     }
     let status = job.finish(signals)?;
-    Ok(Ended { status, escalation, was_lost: was_lost || escalation == Escalation::Killed })
+    Ok(Outcome { status, escalation, was_lost: was_lost || escalation == Escalation::Killed, was_told_to_end })
 }

@@ -2,6 +2,8 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -28,8 +30,8 @@ pub(crate) const FORWARDED: [Signal; 9] = [
 
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
-    /// The last signal that has arrived here and ends a process, even if it was passed on to the command.
-    pub(crate) told_to_end: Option<Signal>,
+    /// The number of the last signal that ends a process, or 0. The handler itself sets it, so it is never late.
+    ending: Arc<AtomicUsize>,
     /// SIGINT has arrived here.
     interrupted: bool,
     /// SIGINT has ended the command while it had the terminal.
@@ -45,10 +47,21 @@ impl Signals {
     /// Listens for the signals in `wanted`, without those that our parent has set to be ignored, as `nohup` does.
     pub(crate) fn listen(wanted: &[Signal]) -> io::Result<Self> {
         let ignored = ignored();
-        let heard = wanted.iter().filter(|wanted| ignored & (1 << (wanted.as_raw() - 1)) == 0);
-        let streams = heard.map(|&wanted| Ok((wanted, signal(SignalKind::from_raw(wanted.as_raw()))?)));
-        let streams = streams.collect::<io::Result<_>>()?;
-        Ok(Self { streams, told_to_end: None, interrupted: false, command_interrupted: false, command_ended: None })
+        let ending = Arc::new(AtomicUsize::new(0));
+        let mut streams = Vec::new();
+        for &heard in wanted.iter().filter(|wanted| ignored & (1 << (wanted.as_raw() - 1)) == 0) {
+            streams.push((heard, signal(SignalKind::from_raw(heard.as_raw()))?));
+            if ENDING.contains(&heard) {
+                signal_hook::flag::register_usize(heard.as_raw(), ending.clone(), heard.as_raw() as usize)?;
+            }
+        }
+        Ok(Self { streams, ending, interrupted: false, command_interrupted: false, command_ended: None })
+    }
+
+    /// Returns the last signal that has arrived here and ends a process, even if it was passed on to the command.
+    pub(crate) fn told_to_end(&self) -> Option<Signal> {
+        let last = self.ending.load(Ordering::SeqCst);
+        ENDING.into_iter().find(|signal| signal.as_raw() as usize == last)
     }
 
     /// The next one that ends a process and was not for the command. Meanwhile Ctrl-Z stops this process. Ignores the
@@ -77,9 +90,6 @@ impl Signals {
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
-        if ENDING.contains(&signal) {
-            self.told_to_end = Some(signal);
-        }
         self.interrupted |= signal == Signal::INT;
         signal
     }
