@@ -707,7 +707,7 @@ async fn a_holder_is_asked_to_let_go_or_ended_by_force() -> TestResult {
 
         let mut unwilling = Running::start(tenure(world, &on("--on-revocation=ignore")))?;
         assert_eq!(unwilling.line().await?, "ready");
-        assert_eq!(code(world, &["revoke", "name", "--timeout=300ms"]).await?.0, Some(124));
+        assert_eq!(refusal(world, &["revoke", "name", "--timeout=300ms"]).await?, "tenure: name: still held\n");
         assert_eq!(code(world, &["revoke", "name", "--force=1"]).await?.0, Some(1));
         let token = json_of(world, &["show", "name", "--json"]).await?[0]["token"].to_string();
         assert_eq!(code(world, &["revoke", "name", "--force", &token]).await?.0, Some(0));

@@ -15,7 +15,7 @@ fn start(world: &World, args: &[&str], script: &str) -> TestResult<Running> {
 }
 
 /// The first line on standard error.
-async fn first_note(running: &mut Running) -> TestResult<String> {
+pub(crate) async fn first_note(running: &mut Running) -> TestResult<String> {
     let mut lines = BufReader::new(running.child.stderr.as_mut().ok_or("it is piped")?).lines();
     Ok(soon("a line", lines.next_line()).await?.ok_or("it has ended")?)
 }
@@ -74,7 +74,7 @@ async fn each_command_has_a_number_of_its_own() -> TestResult {
 }
 
 /// Removes the records of slots and tries, which outlive the commands.
-async fn forget_all(world: &World) -> TestResult {
+pub(crate) async fn forget_all(world: &World) -> TestResult {
     until("no lease is left", async || {
         for lease in world.leases().await {
             // The last request of a command may revoke it first.

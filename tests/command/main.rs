@@ -10,6 +10,7 @@ mod examples;
 mod fleet;
 mod operations;
 mod permissions;
+mod promises;
 mod serve;
 mod shown;
 mod terminal;

@@ -312,7 +312,7 @@ pub(crate) struct Once {
     #[arg(required_unless_present = "every")]
     pub(crate) slot: Option<String>,
     /// Stay, and run CMD once in each period of this length: 1h is every full hour, 1d midnight in UTC.
-    #[arg(long, value_name = "DURATION", conflicts_with_all = ["slot", "again"], value_parser = duration)]
+    #[arg(long, value_name = "DURATION", conflicts_with_all = ["slot", "again", "now", "timeout"], value_parser = duration)]
     pub(crate) every: Option<Duration>,
     /// Run the slot even if it has run before.
     #[arg(long)]
@@ -323,6 +323,8 @@ pub(crate) struct Once {
     /// Remember for this long that the slot has run. With --every: beyond its period, and 1h by default.
     #[arg(long, value_name = "DURATION", default_value = "7d", default_value_if("every", IsPresent, None), value_parser = duration)]
     pub(crate) keep: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) patience: Patience,
     #[command(flatten)]
     pub(crate) options: HoldOptions,
 }

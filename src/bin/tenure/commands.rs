@@ -1,13 +1,27 @@
 //! The subcommands, and what only they use.
+//!
+//! | file | question |
+//! |---|---|
+//! | [`acquire`] | How do `lock`, `elect` and `once` wait for a hold, and keep it? Begin here. |
+//! | [`session`], [`limit`] | Who opens and closes the session, and how long may etcd take? |
+//! | [`ahead`] | Whom does a message name while the command waits? |
+//! | [`claim`], [`schedule`] | What do `once --try` and `once --every` add? |
+//! | [`check`], [`listener`] | What does `elect --check` answer, and to how many connections? |
+//! | [`group`] | What do `join`, `members` and `partitions` do? |
+//! | [`observe`], [`revoke`] | What do the subcommands of these names do? |
+//! | [`list`], [`top`], [`serve`] | How are the queues shown: once, live in a terminal, and in a browser? |
 
 pub(crate) mod acquire;
 mod ahead;
 mod check;
+mod claim;
 pub(crate) mod group;
+mod limit;
 pub(crate) mod list;
 mod listener;
 pub(crate) mod observe;
 pub(crate) mod revoke;
 mod schedule;
 pub(crate) mod serve;
+mod session;
 pub(crate) mod top;

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::args::Common;
 use crate::failure::{Failure, UNREACHABLE, USAGE};
 use crate::files;
-use crate::options::HoldOptions;
 use crate::process::terminal;
 
 /// How often a request may fail. A connection can break under it, and an election takes a moment.
@@ -45,40 +44,35 @@ pub(crate) async fn answer<T>(
     }
 }
 
-/// Opens a session that holds a lock, and hands it over directly from the address `direct`.
+/// What a subcommand sets on its session. For the rest, the crate has defaults.
+#[derive(Default)]
+pub(crate) struct SessionOptions<'a> {
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) identity: Option<&'a str>,
+    /// The address from which locks are handed over directly.
+    pub(crate) direct: Option<String>,
+}
+
+/// Opens a session. If etcd is away, this waits for `limit` or `--dial-timeout`, whichever is longer.
 pub(crate) async fn session(
     common: &Common,
-    options: &HoldOptions,
-    direct: Option<String>,
+    SessionOptions { ttl, identity, direct }: SessionOptions<'_>,
+    limit: Option<Duration>,
 ) -> Result<Session, Failure> {
-    let mut builder = builder(common)?.ttl(options.ttl);
-    if let Some(direct) = direct {
-        builder = builder.direct(Direct::bind(direct));
+    let mut builder = SessionBuilder::connect_with_fn(&common.endpoints, options(common)?);
+    if let Some(ttl) = ttl {
+        builder = builder.ttl(ttl);
     }
-    open(common, builder, options.identity.as_deref()).await
-}
-
-/// Opens a session that keeps something for others to see.
-pub(crate) async fn with_ttl(common: &Common, ttl: Duration, identity: Option<&str>) -> Result<Session, Failure> {
-    open(common, builder(common)?.ttl(ttl), identity).await
-}
-
-/// Opens a session for reading and for requests.
-pub(crate) async fn onlooker(common: &Common, identity: Option<&str>) -> Result<Session, Failure> {
-    open(common, builder(common)?, identity).await
-}
-
-fn builder(common: &Common) -> Result<SessionBuilder, Failure> {
-    Ok(SessionBuilder::connect_with_fn(&common.endpoints, options(common)?))
-}
-
-async fn open(common: &Common, mut builder: SessionBuilder, identity: Option<&str>) -> Result<Session, Failure> {
     if let Some(identity) = identity {
         builder = builder.identity(identity);
     }
+    if let Some(direct) = direct {
+        builder = builder.direct(Direct::bind(direct));
+    }
     // Otherwise a session gives up after 2 s if nobody listens, and after 5 s if nobody answers.
-    if common.dial_timeout > Duration::from_secs(2) {
-        builder = builder.patience(common.dial_timeout);
+    let patience = common.dial_timeout.max(limit.unwrap_or_default());
+    if patience > Duration::from_secs(2) {
+        builder = builder.patience(patience);
     }
     builder.namespace(&common.namespace).open().await.map_err(|error| failure(common, error))
 }

@@ -3,29 +3,26 @@
 use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
 
-use rustix::process::Signal;
-use tenure::{Error, Result, Session};
-use tokio::time::{Instant, sleep, timeout};
+use tenure::{Result, Session};
+use tokio::time::{sleep, timeout};
 
 use super::ahead::ahead;
 use super::check::Check;
-use super::schedule;
+use super::limit::{ANSWER, TimeLimit};
+use super::session::{in_session, no_answer};
+use super::{claim, schedule};
 use crate::args::{Common, Elect, Lock, MIN_TTL_OF_COMMAND, Once};
-use crate::connect;
+use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
 use crate::options::{HoldOptions, OnRevocation, Patience};
 use crate::output::{HoldEvent, Output, describe};
 use crate::process::held::Hold;
 use crate::process::run;
 use crate::process::signals::{FORWARDED, Signals};
-use crate::process::terminal;
 
 /// If the wait takes longer, a message says who holds the lock: soon at a terminal, later in a log.
 const LONG_AT_TERMINAL: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(5);
-
-/// The time that etcd has to answer, even if the user has set a shorter limit.
-const ANSWER: Duration = Duration::from_secs(1);
 
 /// How long this may take to find words when the limit has passed.
 const LATER: Duration = Duration::from_millis(200);
@@ -89,7 +86,8 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
 }
 
 pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<Exit, Failure> {
-    let Once { name, slot, every, again, at_most_once, keep: memory, options } = once;
+    let Once { name, slot, every, again, at_most_once, keep: memory, patience: Patience { now, timeout }, options } =
+        once;
     if options.command.is_empty() {
         return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
     }
@@ -102,17 +100,26 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         let follow = async |session: &Session, signals: &mut Signals| {
             schedule::follow(session, job(session).claim_every(period)?, &options, signals, output).await
         };
-        return in_session(common, &options, None, &Wish::new(&name, None), follow).await;
+        return in_session(common, for_hold(&options, None)?, TimeLimit::from_now(None), &FORWARDED, follow).await;
     }
     let slot = slot.expect("the command line has a slot or a period");
-    let acquire = async |session: Session, _| -> Result<Waited> {
+    let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         let job = job(&session);
         if again {
             job.forget(&slot).await?;
         }
-        Ok(job.claim(&slot).await?.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
+        let claiming = async {
+            let slot = job.claim(&slot).await?;
+            Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
+        };
+        match if now { Some(Duration::ZERO) } else { timeout } {
+            Some(limit) => {
+                Ok(claim::unless_waiting(&session, &name, limit, claiming).await?.unwrap_or(Waited::NotFree))
+            }
+            None => claiming.await,
+        }
     };
-    keep(common, &options, None, Wish::new(&name, None), acquire, output).await
+    keep(common, &options, None, Wish::new(&name, timeout), acquire, output).await
 }
 
 /// What to wait for, and for how long.
@@ -120,13 +127,12 @@ struct Wish<'a> {
     name: &'a str,
     /// How many numbers there are, if it is for one of them.
     numbers: Option<u32>,
-    limit: Option<Duration>,
-    begun: Instant,
+    limit: TimeLimit,
 }
 
 impl<'a> Wish<'a> {
     fn new(name: &'a str, limit: Option<Duration>) -> Self {
-        Self { name, numbers: None, limit, begun: Instant::now() }
+        Self { name, numbers: None, limit: TimeLimit::from_now(limit) }
     }
 
     /// Says what is in the way, after a colon.
@@ -135,16 +141,6 @@ impl<'a> Wish<'a> {
             Some(count) => format!(": all {count} numbers are taken, or others wait for one"),
             None => ahead(session, self.name).await,
         }
-    }
-
-    /// Returns how long to wait from now on.
-    fn remaining(&self) -> Option<Duration> {
-        self.limit.map(|limit| limit.saturating_sub(self.begun.elapsed()))
-    }
-
-    /// Returns how long etcd may take to answer: in all a second at least, even if the limit is shorter.
-    fn patience(&self) -> Duration {
-        self.limit.map_or(Duration::MAX, |limit| limit.max(ANSWER).saturating_sub(self.begun.elapsed()))
     }
 }
 
@@ -166,62 +162,35 @@ async fn keep(
     output: Output,
 ) -> Result<Exit, Failure> {
     let work = async |session: &Session, signals: &mut Signals| {
-        let waited = tokio::select! {
+        // The limit of the call itself comes first, and knows more.
+        let limit = wish.limit.for_answer().saturating_add(2 * LATER);
+        let hold = tokio::select! {
             // What arrived before the command began is not for the command.
             biased;
-            signal = signals.ending() => Err(signal),
-            // The limit of the call itself comes first, and knows more.
-            hold = timeout(wish.patience().saturating_add(2 * LATER), wait(session, options, &wish, acquire, output)) => {
-                Ok(hold.unwrap_or_else(|_| Err(no_answer(common))))
+            signal = signals.ending() => return Ok(Exit::by(signal)),
+            waited = timeout(limit, wait(session, options, &wish, acquire, output)) => {
+                waited.unwrap_or_else(|_| Err(no_answer(common)))?
             }
         };
-        match waited {
-            Ok(Ok(None)) => Ok(Exit::SUCCESS),
-            Ok(Ok(Some(hold))) if options.command.is_empty() => until_interrupted(hold, options, signals, output).await,
-            Ok(Ok(Some(hold))) => run::command(session, hold, options, signals, output).await,
-            Ok(Err(failure)) => Err(failure),
-            Err(signal) => Ok(Exit::by(signal)),
+        match hold {
+            None => Ok(Exit::SUCCESS),
+            Some(hold) if options.command.is_empty() => until_interrupted(hold, options, signals, output).await,
+            Some(hold) => run::command(session, hold, options, signals, output).await,
         }
     };
-    in_session(common, options, direct, &wish, work).await
+    in_session(common, for_hold(options, direct)?, wish.limit, &FORWARDED, work).await
 }
 
-fn no_answer(common: &Common) -> Failure {
-    Failure::of_cluster(&common.endpoints, Error::Unknown)
-}
-
-/// Opens a session for `work`, and closes it afterwards. If etcd can be reached, no key and no lease is left.
-async fn in_session(
-    common: &Common,
-    options: &HoldOptions,
-    direct: Option<String>,
-    wish: &Wish<'_>,
-    work: impl AsyncFnOnce(&Session, &mut Signals) -> Result<Exit, Failure>,
-) -> Result<Exit, Failure> {
+/// Returns the options of a session that holds.
+fn for_hold(options: &HoldOptions, direct: Option<String>) -> Result<SessionOptions<'_>, Failure> {
     if !options.command.is_empty() && options.ttl < MIN_TTL_OF_COMMAND {
         let reason = "--ttl must be 3s or more with a command, so that there is time between SIGTERM and SIGKILL";
         return Err(Failure::new(USAGE, reason));
     }
-    let mut signals = Signals::listen(&FORWARDED)?;
-    let session = tokio::select! {
-        session = timeout(wish.patience(), connect::session(common, options, direct)) => session.map_err(|_| no_answer(common))??,
-        signal = signals.ending() => return Ok(Exit::by(signal)),
-    };
-    let mut ended = work(&session, &mut signals).await;
-    // A lost hold has nothing to release. After a time limit, the caller waits for the answer. So this does not wait long.
-    let is_over = wish.limit.is_some() && ended.is_err() || matches!(ended, Ok(Exit::Code(LOST)));
-    let limit = if is_over { Duration::from_millis(500) } else { Duration::MAX };
-    tokio::select! {
-        _ = timeout(limit, session.close()) => {}
-        // After a second signal, end at once. The lease expires by itself.
-        signal = signals.ending() => ended = ended.map(|exit| exit.interrupted_by(signal)),
-    }
-    if signals.only_command_interrupted() {
-        terminal::signal_group(Signal::INT);
-    }
-    ended
+    Ok(SessionOptions { ttl: Some(options.ttl), identity: options.identity.as_deref(), direct })
 }
 
+/// Waits until work can begin under the hold. Returns `None` if the slot of a job has run before.
 async fn wait(
     session: &Session,
     options: &HoldOptions,
@@ -238,7 +207,7 @@ async fn wait(
         std::future::pending().await
     };
     let waited = tokio::select! {
-        waited = acquire(session.clone(), wish.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
+        waited = acquire(session.clone(), wish.limit.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
         () = telling => unreachable!("it never completes"),
     };
     match waited {
@@ -253,7 +222,7 @@ async fn wait(
             Ok(None)
         }
         Waited::NotFree => {
-            let limit = wish.limit.map(|limit| format!(" within {}", humantime::format_duration(limit)));
+            let limit = wish.limit.length.map(|limit| format!(" within {}", humantime::format_duration(limit)));
             let ahead =
                 timeout(if limit.is_some() { LATER } else { ANSWER }, wish.obstacle(session)).await.unwrap_or_default();
             Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))

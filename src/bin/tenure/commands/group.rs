@@ -2,54 +2,40 @@
 
 use std::ffi::OsString;
 
-use rustix::process::Signal;
 use serde_json::json;
 use tenure::{Kind, MemberInfo, Session};
 use tokio_stream::StreamExt as _;
 
+use super::limit::TimeLimit;
+use super::session::{in_session, interruptible};
 use crate::args::{Common, Join};
 use crate::cluster::partitions::{Member, PARTITIONS, Share};
-use crate::connect;
+use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, OTHER};
 use crate::output::{Output, Table};
 use crate::process::job::Job;
 use crate::process::launcher;
 use crate::process::signals::{ENDING, FORWARDED, Signals};
-use crate::process::terminal;
 
 pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<Exit, Failure> {
     let Join { name, value, ttl, identity, command } = join;
-    let mut signals = Signals::listen(&FORWARDED)?;
-    let joining = async {
-        let session = connect::with_ttl(common, ttl, identity.as_deref()).await?;
-        let member = session.group(&name).join(value).await.map_err(|error| Failure::of(&name, &error))?;
-        Ok::<_, Failure>((session, member))
-    };
-    let (session, member) = tokio::select! {
-        joined = joining => joined?,
-        signal = signals.ending() => return Ok(Exit::by(signal)),
-    };
-    let mut ended = if command.is_empty() {
+    let options = SessionOptions { ttl: Some(ttl), identity: identity.as_deref(), direct: None };
+    in_session(common, options, TimeLimit::from_now(None), &FORWARDED, async |session, signals| {
+        let group = session.group(&name);
+        let _member = tokio::select! {
+            biased;
+            signal = signals.ending() => return Ok(Exit::by(signal)),
+            joined = group.join(value) => joined.map_err(|error| Failure::of(&name, &error))?,
+        };
+        if !command.is_empty() {
+            return run(&command, signals, output).await;
+        }
         let object = json!({ "event": "joined", "name": name, "lease": format!("{:x}", session.lease_id()) });
         output.event(format_args!("joined {name}"), &object).await?;
         signals.ending().await;
         Ok(Exit::SUCCESS)
-    } else {
-        run(&command, &mut signals, output).await
-    };
-    let leaving = async {
-        let _ = member.leave().await;
-        let _ = session.close().await;
-    };
-    tokio::select! {
-        () = leaving => {}
-        // After a second signal, end at once. The lease expires by itself.
-        signal = signals.ending() => ended = ended.map(|exit| exit.interrupted_by(signal)),
-    }
-    if signals.only_command_interrupted() {
-        terminal::signal_group(Signal::INT);
-    }
-    ended
+    })
+    .await
 }
 
 async fn run(command: &[OsString], signals: &mut Signals, output: Output) -> Result<Exit, Failure> {
@@ -118,18 +104,6 @@ pub(crate) async fn partitions(common: &Common, name: &str, output: Output) -> R
 
 /// Opens a session for reading, and closes it again, also after Ctrl-C.
 async fn observing(common: &Common, ask: impl AsyncFnOnce(&Session) -> Result<Exit, Failure>) -> Result<Exit, Failure> {
-    let mut signals = Signals::listen(&ENDING)?;
-    let session = tokio::select! {
-        session = connect::onlooker(common, None) => session?,
-        signal = signals.next() => return Ok(Exit::by(signal)),
-    };
-    let answered = tokio::select! {
-        answered = ask(&session) => answered,
-        signal = signals.next() => Ok(Exit::by(signal)),
-    };
-    tokio::select! {
-        _ = session.close() => {}
-        _ = signals.next() => {}
-    }
-    answered
+    let work = async |session: &Session, signals: &mut Signals| interruptible(signals, ask(session)).await;
+    in_session(common, SessionOptions::default(), TimeLimit::from_now(None), &ENDING, work).await
 }

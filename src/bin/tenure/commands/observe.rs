@@ -4,6 +4,7 @@ use serde_json::json;
 use tenure::{Observation, Viewer};
 use tokio_stream::StreamExt as _;
 
+use super::session::interruptible;
 use crate::args::Common;
 use crate::connect;
 use crate::failure::{Exit, Failure, OTHER};
@@ -35,8 +36,5 @@ pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Resu
         }
         Err(Failure::new(OTHER, format_args!("{name}: the observation has ended")))
     };
-    tokio::select! {
-        ended = following => ended,
-        signal = signals.next() => Ok(Exit::by(signal)),
-    }
+    interruptible(&mut signals, following).await
 }

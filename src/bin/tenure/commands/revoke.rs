@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::{FencingToken, Session};
+use tenure::{FencingToken, Session, Waiter};
 use tokio::time::{sleep, timeout};
 
+use super::limit::TimeLimit;
+use super::session::{in_session, interruptible, no_answer};
 use crate::args::{Common, Revoke};
-use crate::connect;
-use crate::failure::{Exit, Failure, NOT_FREE, OTHER};
+use crate::connect::SessionOptions;
+use crate::failure::{Exit, Failure, NOT_FREE, OTHER, UNREACHABLE};
 use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
 
@@ -16,28 +18,14 @@ use crate::process::signals::{ENDING, Signals};
 const POLL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn revoke(common: &Common, revoke: Revoke, output: Output) -> Result<Exit, Failure> {
-    let mut signals = Signals::listen(&ENDING)?;
-    let session = tokio::select! {
-        session = connect::onlooker(common, revoke.identity.as_deref()) => session?,
-        signal = signals.next() => return Ok(Exit::by(signal)),
+    let limit = TimeLimit::from_now(revoke.timeout);
+    let options = SessionOptions { identity: revoke.identity.as_deref(), ..SessionOptions::default() };
+    let work = async |session: &Session, signals: &mut Signals| match revoke.force {
+        Some(token) => interruptible(signals, force(session, &revoke.name, token, output)).await,
+        None => interruptible(signals, ask(common, session, &revoke, limit, output)).await,
     };
-    let done = tokio::select! {
-        done = ask_or_force(&session, &revoke, output) => done,
-        signal = signals.next() => Ok(Exit::by(signal)),
-    };
-    tokio::select! {
-        // Closing the session withdraws the request.
-        _ = session.close() => {}
-        _ = signals.next() => {}
-    }
-    done
-}
-
-async fn ask_or_force(session: &Session, revoke: &Revoke, output: Output) -> Result<Exit, Failure> {
-    match revoke.force {
-        Some(token) => force(session, &revoke.name, token, output).await,
-        None => ask(session, revoke, output).await,
-    }
+    // Closing the session withdraws the request.
+    in_session(common, options, limit, &ENDING, work).await
 }
 
 async fn force(session: &Session, name: &str, token: FencingToken, output: Output) -> Result<Exit, Failure> {
@@ -50,10 +38,17 @@ async fn force(session: &Session, name: &str, token: FencingToken, output: Outpu
     Ok(Exit::SUCCESS)
 }
 
-async fn ask(session: &Session, revoke: &Revoke, output: Output) -> Result<Exit, Failure> {
-    let (name, failed) = (&revoke.name, |error| Failure::of(&revoke.name, &error));
+async fn ask(
+    common: &Common,
+    session: &Session,
+    Revoke { name, reason, .. }: &Revoke,
+    limit: TimeLimit,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let failed = |error| Failure::of(name, &error);
     // The handle of an election also finds the holders of locks, and it knows the identities of candidates.
-    let asked = session.election(name).request_revocation(&revoke.reason).await.map_err(failed)?;
+    let asked = timeout(limit.for_answer(), session.election(name).request_revocation(reason)).await;
+    let asked = asked.map_err(|_| no_answer(common))?.map_err(failed)?;
     if asked.is_empty() {
         output.note(format_args!("{name}: nobody holds it"));
         return Ok(Exit::SUCCESS);
@@ -63,16 +58,20 @@ async fn ask(session: &Session, revoke: &Revoke, output: Output) -> Result<Exit,
         let object = json!({ "event": "asked", "name": name, "identity": who, "token": i64::from(token) });
         output.line(format_args!("asked {who} token {token}"), &object).await?;
     }
+    let was_asked = |waiter: &Waiter| asked.iter().any(|holder| holder.token() == waiter.token());
     let gone = async {
         loop {
-            let queue = session.mutex(name).queue().await.map_err(failed)?;
-            if !queue.iter().any(|waiter| asked.iter().any(|holder| holder.token() == waiter.token())) {
-                return Ok::<_, Failure>(());
+            match session.mutex(name).queue().await.map_err(failed) {
+                Ok(queue) if queue.iter().any(was_asked) => {}
+                Ok(_) => return Ok(()),
+                // etcd may be back within the limit.
+                Err(failure) if failure.code == UNREACHABLE && limit.length.is_some() => {}
+                Err(failure) => return Err(failure),
             }
             sleep(POLL).await;
         }
     };
-    match timeout(revoke.timeout.unwrap_or(Duration::MAX), gone).await {
+    match timeout(limit.remaining().unwrap_or(Duration::MAX), gone).await {
         Ok(gone) => gone?,
         Err(_) => return Err(Failure::new(NOT_FREE, format_args!("{name}: still held"))),
     }

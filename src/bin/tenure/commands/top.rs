@@ -20,6 +20,7 @@ use tokio_stream::StreamExt as _;
 use self::screen::{Now, Screen};
 use self::view::View;
 use super::list::object;
+use super::session::interruptible;
 use crate::args::{Common, Top};
 use crate::cluster::live::Live;
 use crate::cluster::live::model::Name;
@@ -60,11 +61,7 @@ async fn watch(common: &Common, top: Top, output: Output) -> Result<Exit, Failur
     };
     match output {
         Output::Text => show(live, &top.scope.prefix, signals).await,
-        Output::Json => tokio::select! {
-            biased;
-            signal = signals.next() => Ok(Exit::by(signal)),
-            printed = print(live, top.count, output) => printed,
-        },
+        Output::Json => interruptible(&mut signals, print(live, top.count, output)).await,
     }
 }
 
