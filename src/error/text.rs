@@ -8,6 +8,7 @@ use crate::printable::printable;
 /// What the client says where something else than etcd listens, or listens in another way than it was asked; and what
 /// that means.
 const HINTS: &[(&str, &str)] = &[
+    ("not implemented by kine", NO_FULL_ETCD),
     ("broken pipe", CLOSED),
     ("connection closed", CLOSED),
     ("connection reset", CLOSED),
@@ -72,6 +73,9 @@ const CLOSED: &str = "the server closed the connection; an etcd was expected the
 
 const NO_TLS: &str =
     "the server does not speak TLS; an etcd with TLS was expected there: try `http://`, or another port";
+
+pub(crate) const NO_FULL_ETCD: &str =
+    "the server is no full etcd: like kine in k3s, it speaks only a part of the protocol, and locks need a real etcd";
 
 /// Without a port, that of the scheme counts, which is right only behind a proxy.
 pub(crate) const NO_PORT: &str = "the endpoint names no port: etcd usually listens on 2379";

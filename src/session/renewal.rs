@@ -18,7 +18,7 @@ use super::health::Health;
 use super::lease::{Lease, random_id, times};
 use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment, nap};
-use crate::error::{CallError, Error, Loss, Result, Verdict, is_granted_before, verdict};
+use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
 use crate::reach::warnings::RenewalFailure;
 use crate::retry;
 use etcd_client::{self, LeaseGrantOptions};
@@ -186,6 +186,8 @@ impl Renewer {
                 match client.grant(ttl, Some(LeaseGrantOptions::new().with_id(id))).await {
                     // An earlier try was successful, but its answer was lost. etcd never grants less than we ask for.
                     Err(error) if is_granted_before(&error) => Ok(asked),
+                    // kine answers so. It can neither renew nor revoke a lease, so nothing may be written there.
+                    Ok(granted) if granted.id() != id => Err(tonic::Status::unimplemented(NO_FULL_ETCD).into()),
                     granted => Ok(Duration::from_secs(u64::try_from(granted?.ttl()).unwrap_or(0))),
                 }
             }
