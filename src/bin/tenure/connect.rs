@@ -29,7 +29,9 @@ pub(crate) async fn answer<T>(
     limit: Duration,
     send: impl AsyncFn() -> Result<T, Error>,
 ) -> Result<T, Failure> {
-    let (begun, mut asked, mut tries) = (Instant::now(), FuturesUnordered::new(), 0);
+    let begun = Instant::now();
+    let mut asked = FuturesUnordered::new();
+    let mut tries = 0;
     loop {
         asked.push(send());
         tries += 1;
@@ -103,7 +105,8 @@ pub(crate) fn find_password(common: &mut Common) -> Result<(), Failure> {
         common.password = Some(password);
         common.user = Some(name.to_owned());
     } else {
-        (common.user, common.password_file) = (Some(user), None);
+        common.user = Some(user);
+        common.password_file = None;
     }
     Ok(())
 }

@@ -15,7 +15,6 @@ use tenure::{Loss, Revocation};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::cluster::queues;
 use crate::failure::{Exit, Failure, NO_READER};
 use crate::printable::printable;
 use crate::process::held::Hold;
@@ -102,7 +101,9 @@ impl Output {
 
     /// Reports on standard error that somebody asks to release the lock.
     pub(crate) fn revocation(self, hold: &Hold, asked: &Revocation) {
-        let (name, who, why) = (hold.name(), asked.identity(), asked.reason());
+        let name = hold.name();
+        let who = asked.identity();
+        let why = asked.reason();
         let object = json!({ "event": "asked", "name": name, "identity": who, "reason": why });
         self.aside(format_args!("tenure: {name}: {who} asks you to release it: {why}"), &object);
     }
@@ -128,7 +129,9 @@ pub(crate) async fn write(text: Vec<u8>) -> Result<(), Failure> {
 
 /// Says what happened to a hold, as text and as JSON.
 pub(crate) fn describe(told: HoldEvent, hold: &Hold) -> (String, Value) {
-    let (name, token, lease) = (hold.name(), hold.token(), queues::lease_of(hold.key()));
+    let name = hold.name();
+    let token = hold.token();
+    let lease = format!("{:x}", hold.lease());
     let (event, why) = match told {
         HoldEvent::Held => ("held", None),
         HoldEvent::Released => ("released", None),

@@ -79,7 +79,8 @@ impl Live {
             return;
         }
         self.asking = true;
-        let (reader, news) = (self.reader.clone(), self.sender.clone());
+        let reader = self.reader.clone();
+        let news = self.sender.clone();
         spawn_local(async move {
             let ask = async |lease| (lease, reader.lease(lease).await.unwrap_or_default());
             let answers = join_all(due.into_iter().map(ask)).await;

@@ -65,7 +65,8 @@ impl Place {
 
     /// For a key without a lease: what that means, and what to do.
     pub(crate) fn warning(&self) -> Option<String> {
-        let (key, removal) = (self.waiter.key(), self.removal()?);
+        let key = self.waiter.key();
+        let removal = self.removal()?;
         Some(format!(
             "the key {key} has no lease: it does not expire, and blocks this name; if nobody needs it: {removal}"
         ))
@@ -213,13 +214,14 @@ impl Queue {
         let mut holders = Waiter::holders(self.places.iter().map(|place| &place.waiter)).into_iter().peekable();
         let is_next = |place: &Place| holders.next_if(|holder| ptr::eq(*holder, &place.waiter)).is_some();
         let holds: Vec<bool> = self.places.iter().map(is_next).collect();
-        let (mut new, mut holding) = (0, 0);
+        self.holding = holds.iter().filter(|holds| **holds).count();
+        let mut new = 0;
         for (place, holds) in self.places.iter_mut().zip(holds) {
-            new += usize::from(holds && !place.holds && place.stands);
-            holding += usize::from(holds);
+            if holds && !place.holds && place.stands {
+                new += 1;
+            }
             place.holds = holds;
         }
-        self.holding = holding;
         new
     }
 }

@@ -38,8 +38,9 @@ impl Reader {
     pub(crate) async fn connect(common: &Common) -> Result<Self, Failure> {
         let client = connect::client(common).await?;
         let viewer = Viewer::new(client.clone()).namespace(&common.namespace);
-        let (limit, endpoints, namespace) =
-            (common.command_timeout, common.endpoints.clone(), common.namespace.clone());
+        let limit = common.command_timeout;
+        let endpoints = common.endpoints.clone();
+        let namespace = common.namespace.clone();
         Ok(Self { client, viewer, limit, endpoints, namespace })
     }
 
@@ -94,7 +95,8 @@ impl Reader {
     /// The revision that the cluster has reached, for whoever may read `prefix`.
     pub(crate) async fn revision(&self, prefix: &str) -> Result<i64, Failure> {
         let (key, _) = range_of(&format!("{}{prefix}", self.namespace));
-        let (key, options) = (key.as_slice(), &GetOptions::new().with_count_only());
+        let key = key.as_slice();
+        let options = &GetOptions::new().with_count_only();
         let reply = self.answer(async |mut client| client.get(key, Some(options.clone())).await).await?;
         Ok(reply.header().map_or(0, ResponseHeader::revision))
     }
@@ -114,7 +116,8 @@ impl Reader {
     /// Reads all keys that begin with `prefix`, in several requests but at one revision. Also returns this revision.
     async fn range(&self, prefix: &str, values: Values) -> Result<(Vec<KeyValue>, i64), Failure> {
         let (mut from, end) = range_of(prefix);
-        let (mut revision, mut found) = (0, Vec::new());
+        let mut revision = 0;
+        let mut found = Vec::new();
         loop {
             let options = GetOptions::new().with_range(end.clone()).with_limit(PAGE).with_revision(revision);
             let options = &if values == Values::Leave { options.with_keys_only() } else { options };

@@ -73,14 +73,16 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
         check.clone().listen(address, output).await?;
     }
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
-        let (election, value) = (session.election(&name), value.as_str());
+        let election = session.election(&name);
+        let value = value.as_str();
         let term = match timeout {
             _ if now => election.try_campaign(value).await?,
             Some(limit) => election.try_campaign_for(value, limit).await?,
             None => Some(election.campaign(value).await?),
         };
-        let term = term.inspect(|term| check.elected(term));
-        Ok(term.map_or(Waited::NotFree, |term| Waited::Held(Hold::Leadership(term))))
+        let Some(term) = term else { return Ok(Waited::NotFree) };
+        check.elected(&term);
+        Ok(Waited::Held(Hold::Leadership(term)))
     };
     keep(common, &options, None, Wish::new(&name, timeout), acquire, output).await
 }
@@ -253,7 +255,8 @@ async fn until_interrupted(
         output.hold(HoldEvent::Lost(loss), &hold).await;
         return Ok(Exit::Code(LOST));
     }
-    let (name, (text, object)) = (hold.name().to_owned(), describe(HoldEvent::Released, &hold));
+    let name = hold.name().to_owned();
+    let (text, object) = describe(HoldEvent::Released, &hold);
     tokio::select! {
         result = hold.release(0) => result.map_err(|error| Failure::of(&name, &error))?,
         // A second signal ends this at once.

@@ -22,20 +22,24 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
     let mut table = Table::new(["NAME", "KIND", "HOLDERS", "WAITING", "HELD BY"]);
     for listed in model.listed() {
         let by = listed.identities(&model.sessions).collect::<Vec<_>>().join(" ");
-        let (holding, waiting) = (listed.holding().to_string(), listed.waiting().to_string());
+        let holding = listed.holding().to_string();
+        let waiting = listed.waiting().to_string();
         table.line([listed.name.to_string(), listed.kind().to_owned(), holding, waiting, by]);
         if let Some(warning) = listed.without_lease().find_map(Place::warning) {
             output.note(format_args!("{}: {warning}", listed.name));
         }
     }
     // A program gets every partition.
-    queues(&model).into_iter().for_each(|queue| table.object(queue));
+    for queue in queues(&model) {
+        table.object(queue);
+    }
     output.table(&table).await
 }
 
 pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;
-    let (mut queue, sessions) = (reader.queue(name.to_owned()).await?, reader.sessions().await);
+    let mut queue = reader.queue(name.to_owned()).await?;
+    let sessions = reader.sessions().await;
     // etcdctl lists a queue by its prefix, so people add the slash.
     if let Some(short) = name.strip_suffix('/').filter(|_| queue.places().is_empty())
         && let Ok(other) = reader.queue(short.to_owned()).await

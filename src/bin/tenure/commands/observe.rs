@@ -23,7 +23,8 @@ pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Resu
         while let Some(seen) = seen.next().await {
             match seen.map_err(failed)? {
                 Observation::Leader(leader) => {
-                    let (value, token) = (String::from_utf8_lossy(leader.value()), leader.token());
+                    let value = String::from_utf8_lossy(leader.value());
+                    let token = leader.token();
                     let object = json!({
                         "event": "leader", "name": name, "value": value, "key": leader.key(),
                         "token": i64::from(token), "lease": format!("{:x}", leader.lease()),

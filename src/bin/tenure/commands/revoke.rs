@@ -54,7 +54,8 @@ async fn ask(
         return Ok(Exit::SUCCESS);
     }
     for holder in &asked {
-        let (who, token) = (holder.identity(), holder.token());
+        let who = holder.identity();
+        let token = holder.token();
         let object = json!({ "event": "asked", "name": name, "identity": who, "token": i64::from(token) });
         output.line(format_args!("asked {who} token {token}"), &object).await?;
     }

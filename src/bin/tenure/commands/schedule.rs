@@ -42,9 +42,10 @@ pub(crate) async fn follow(
 async fn next(session: &Session, schedule: &mut Schedule<'_>) -> tenure::Result<(String, Hold)> {
     loop {
         let (_, slot) = schedule.next().await?.expect("a period has no last slot");
-        let (slot, hold) = (slot.id().to_owned(), Hold::Slot(slot));
+        let id = slot.id().to_owned();
+        let hold = Hold::Slot(slot);
         if hold.safe(session).await.is_ok() {
-            return Ok((slot, hold));
+            return Ok((id, hold));
         }
     }
 }

@@ -62,7 +62,8 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
     let prefix = format!("{}{}", common.namespace, serve.scope.prefix);
     let server =
         tokio::spawn(axum::serve(listener, pages::routes(address.ip(), prefix, shown, questions)).into_future());
-    let (mut periods, mut asks) = (interval(PERIOD), interval(ASK_PERIOD));
+    let mut periods = interval(PERIOD);
+    let mut asks = interval(ASK_PERIOD);
     periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
     asks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

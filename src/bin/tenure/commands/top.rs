@@ -69,10 +69,14 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
     let title = format!("tenure top {prefix}").trim_end().to_owned();
     let title = format!("{title} @ {}", live.reader.endpoints.join(","));
     let colour = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let (screen, mut view) = (Screen { title, colour }, View::default());
+    let screen = Screen { title, colour };
+    let mut view = View::default();
     let mut terminal = Fullscreen::enter()?;
-    let (mut keys, mut ticks) = (EventStream::new(), ticks(TICK));
-    let (mut changed, mut drawn, mut wanted) = (true, Instant::now(), Vec::new());
+    let mut keys = EventStream::new();
+    let mut ticks = ticks(TICK);
+    let mut changed = true;
+    let mut drawn = Instant::now();
+    let mut wanted = Vec::new();
     loop {
         let draws = tokio::select! {
             biased;
@@ -94,7 +98,8 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
             }
         };
         if draws {
-            (changed, drawn) = (false, Instant::now());
+            changed = false;
+            drawn = Instant::now();
             live.model.tick(drawn);
             let now = Now { wall: SystemTime::now(), instant: drawn, away: live.away.as_ref() };
             terminal.0.draw(|frame| wanted = screen.draw(frame, &live.model, &mut view, &now))?;
@@ -104,7 +109,8 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
 
 /// Prints a document a second: `count` of them, or without end.
 async fn print(mut live: Live, count: Option<u64>, output: Output) -> Result<Exit, Failure> {
-    let (mut periods, mut asks) = (ticks(PERIOD), ticks(TICK));
+    let mut periods = ticks(PERIOD);
+    let mut asks = ticks(TICK);
     // The first one comes at once.
     periods.tick().await;
     let mut left = count;
@@ -161,8 +167,11 @@ struct Fullscreen(ManuallyDrop<DefaultTerminal>);
 
 impl Fullscreen {
     fn enter() -> io::Result<Self> {
-        let terminal = ratatui::try_init().inspect_err(|_| drop(ratatui::try_restore()))?;
-        Ok(Self(ManuallyDrop::new(terminal)))
+        let terminal = ratatui::try_init();
+        if terminal.is_err() {
+            let _ = ratatui::try_restore();
+        }
+        Ok(Self(ManuallyDrop::new(terminal?)))
     }
 }
 

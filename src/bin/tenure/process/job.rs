@@ -125,9 +125,12 @@ impl<'a> Job<'a> {
                 signal = signals.next() => match signal {
                     Signal::CONT => self.resume(),
                     signal if ENDING.contains(&signal) => self.end(signal),
+                    Signal::TSTP => {
+                        self.group.signal(Signal::TSTP);
+                        self.must_stop = true;
+                    }
                     signal => {
                         self.group.signal(signal);
-                        self.must_stop |= signal == Signal::TSTP;
                     }
                 },
                 change = self.child.change() => match change? {

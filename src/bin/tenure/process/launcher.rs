@@ -56,7 +56,8 @@ pub(crate) fn run_if_asked() -> Option<u8> {
         return None;
     }
     let mut number = || args.next()?.to_str()?.parse().ok();
-    let (parent, at_death) = (number().and_then(Pid::from_raw)?, number().and_then(Signal::from_named_raw));
+    let parent = number().and_then(Pid::from_raw)?;
+    let at_death = number().and_then(Signal::from_named_raw);
     let program = args.next()?;
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(at_death) {

@@ -5,6 +5,7 @@ use std::io;
 use std::process::ExitStatus;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use rustix::process::Signal;
 use tenure::{Error, Loss, Session};
 use tokio::sync::mpsc::unbounded_channel;
@@ -16,7 +17,6 @@ use super::kill_helper::KillHelper;
 use super::launcher;
 use super::signals::Signals;
 use super::watchdog::{Escalation, KILL, Watchdog, WatchdogConfig};
-use crate::cluster::queues;
 use crate::failure::{Exit, Failure, LOST, OTHER};
 use crate::options::{HoldOptions, OnRevocation};
 use crate::output::{HoldEvent, Output};
@@ -76,7 +76,8 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
 }
 
 fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Output) -> io::Result<Job<'a>> {
-    let (token, lease) = (hold.token().to_string(), queues::lease_of(hold.key()).to_owned());
+    let token = hold.token().to_string();
+    let lease = format!("{:x}", hold.lease());
     let env = [
         ("TENURE_NAME", hold.name()),
         ("TENURE_KEY", hold.key()),
@@ -132,22 +133,18 @@ async fn watch(
         escalations,
     };
     let watchdog = Watchdog::start(watch)?;
-    let (mut lost, mut known) = (hold.lost(), false);
-    let (mut requested, mut heard) = (hold.revocation_requested(), false);
+    let mut lost = hold.lost().fuse();
+    let mut requested = hold.revocation_requested().fuse();
     loop {
         tokio::select! {
             ended = job.ended(signals) => break ended?,
-            asked = &mut requested, if !heard => {
-                heard = true;
+            asked = &mut requested => {
                 output.revocation(hold, &asked);
                 if options.on_revocation == OnRevocation::Term {
                     job.end(Signal::TERM);
                 }
             }
-            _ = &mut lost, if !known => {
-                known = true;
-                watchdog.wake();
-            }
+            _ = &mut lost => watchdog.wake(),
             Some(escalation) = done.recv() => match escalation {
                 Escalation::Nothing => {}
                 Escalation::Asked => output.note(format_args!(

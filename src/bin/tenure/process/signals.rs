@@ -90,7 +90,9 @@ impl Signals {
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
-        self.interrupted |= signal == Signal::INT;
+        if signal == Signal::INT {
+            self.interrupted = true;
+        }
         signal
     }
 

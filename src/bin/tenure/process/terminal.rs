@@ -40,7 +40,8 @@ impl Terminal {
 
     /// Returns whether another process of our group has lent it to a command, such as a second `tenure` in a script.
     pub(crate) fn is_lent_by_neighbour(&self) -> bool {
-        let (owner, ours) = (self.owner(), Ok(to_nix(self.ours)));
+        let owner = self.owner();
+        let ours = Ok(to_nix(self.ours));
         let is_ours = |process| unistd::getpgid(Some(process)) == ours;
         // If the owner has just ended, its ancestors are unknown, but the other process has taken the terminal back.
         owner.is_some_and(|owner| ancestors(to_nix(owner)).any(is_ours)) || self.owner() != owner
@@ -96,7 +97,8 @@ pub(crate) fn is_for_command() -> bool {
 /// Returns whether a shell started this process group, and can continue it. The kernel does not stop other groups.
 pub(crate) fn has_shell() -> bool {
     // With `nix`, because `rustix` panics if a process has no session, such as the first one of a machine.
-    let (group, session) = (unistd::getpgrp(), unistd::getsid(None));
+    let group = unistd::getpgrp();
+    let session = unistd::getsid(None);
     let starter = ancestors(unistd::getppid()).find(|&process| unistd::getpgid(Some(process)) != Ok(group));
     starter.map_or(session != Ok(group), |starter| unistd::getsid(Some(starter)) == session)
 }

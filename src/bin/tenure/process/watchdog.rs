@@ -73,11 +73,13 @@ impl Watchdog {
 
 impl WatchdogConfig {
     fn run(mut self, over: &AtomicBool) -> Escalation {
-        let (mut done, mut told) = (Escalation::Nothing, None);
+        let mut done = Escalation::Nothing;
+        let mut told = None;
         while !over.load(Ordering::Acquire) {
             let deadline = self.hold.deadline();
             let remaining = deadline.remaining();
-            if told.replace(deadline) != Some(deadline) {
+            if told != Some(deadline) {
+                told = Some(deadline);
                 // Later than the watchdog itself, which may hear of a renewal in the last moment.
                 self.kill_helper.allow(remaining.saturating_sub(KILL / 2));
             }

@@ -14,8 +14,9 @@ use crate::options::Scope;
 /// proxy keeps a watch open over that.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// The first and the longest pause before the next try.
-const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
+/// The pauses before the next try.
+const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) enum News {
@@ -29,7 +30,7 @@ pub(crate) enum News {
 
 /// Follows `scope` from what was read at `revision` on, for as long as somebody listens.
 pub(crate) async fn follow(reader: Reader, scope: Scope, mut revision: i64, news: Sender<News>) {
-    let mut pause = PAUSES[0];
+    let mut pause = FIRST_PAUSE;
     while !news.is_closed() {
         let why = watch(&reader, &scope.prefix, revision, &news).await;
         let _ = news.send(News::Away(why)).await;
@@ -37,12 +38,13 @@ pub(crate) async fn follow(reader: Reader, scope: Scope, mut revision: i64, news
             sleep(pause).await;
             match reader.all(&scope).await {
                 Ok(snapshot) => {
-                    (revision, pause) = (snapshot.revision, PAUSES[0]);
+                    revision = snapshot.revision;
+                    pause = FIRST_PAUSE;
                     let _ = news.send(News::Read(snapshot)).await;
                     break;
                 }
                 Err(failure) => {
-                    pause = PAUSES[1].min(pause * 2);
+                    pause = LONGEST_PAUSE.min(pause * 2);
                     let _ = news.send(News::Away(failure.message)).await;
                 }
             }
@@ -71,11 +73,9 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         let (response, essential) = tokio::select! {
             response = queues.message() => (response, true),
             response = next(&mut sessions) => (response, false),
-            () = sleep(SILENCE) => match timeout(SILENCE, reader.revision(prefix)).await {
-                Ok(Ok(reached)) if reached < known => return "the history was rewound".to_owned(),
-                Ok(Ok(_)) => continue,
-                Ok(Err(failure)) => return failure.message,
-                Err(_) => return format!("etcd at {}: no answer", reader.endpoints.join(", ")),
+            () = sleep(SILENCE) => match check_history(reader, prefix, known).await {
+                Ok(()) => continue,
+                Err(why) => return why,
             },
         };
         if let Ok(Some(response)) = &response {
@@ -94,6 +94,15 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
             Err(why) => return why,
         }
     }
+}
+
+/// Returns why the watch has to begin again, unless etcd shows that it has reached the revision `known`.
+async fn check_history(reader: &Reader, prefix: &str, known: i64) -> Result<(), String> {
+    let Ok(answer) = timeout(SILENCE, reader.revision(prefix)).await else {
+        return Err(format!("etcd at {}: no answer", reader.endpoints.join(", ")));
+    };
+    let reached = answer.map_err(|failure| failure.message)?;
+    if reached < known { Err("the history was rewound".to_owned()) } else { Ok(()) }
 }
 
 async fn next(stream: &mut Option<WatchStream>) -> Result<Option<WatchResponse>, Error> {

@@ -149,7 +149,9 @@ impl Model {
         for events in events.chunk_by(|one, next| revision(one) == revision(next)) {
             let mut touched = BTreeSet::new();
             for event in events {
-                touched.extend(self.take(event));
+                if let Some(name) = self.take(event) {
+                    touched.insert(name);
+                }
             }
             for name in touched {
                 if let Some(name) = self.names.get_mut(&name) {

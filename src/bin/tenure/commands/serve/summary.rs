@@ -124,7 +124,9 @@ impl Past {
         }
         let gone = *self.gone.get_or_insert(now);
         // If the name comes back, these are counted from zero.
-        (self.waiting, self.handoffs, self.counted) = Default::default();
+        self.waiting.clear();
+        self.handoffs.clear();
+        self.counted = 0;
         !self.holds.is_empty() && now.duration_since(gone).is_ok_and(|age| age < REMEMBERED)
     }
 }
@@ -190,12 +192,14 @@ impl Summary {
                 standing.insert(hold);
             }
         }
-        let (names, follows) = (&mut self.names, self.follows);
         self.holds.retain(|hold, (name, held)| {
             if standing.contains(hold) {
                 return true;
             }
-            if let (false, true, Some(past)) = (held.at_least, follows, names.get_mut(name)) {
+            if self.follows
+                && !held.at_least
+                && let Some(past) = self.names.get_mut(name)
+            {
                 past.holds.push_back(Duration::from_secs(seconds(now).saturating_sub(held.since)));
                 shorten(&mut past.holds, HOLDS);
             }

@@ -46,7 +46,10 @@ impl Screen {
     }
 
     fn head(&self, frame: &mut Frame, area: Rect, model: &Model) {
-        let (mut names, mut held, mut waiting, mut handoffs) = (0, 0, 0, 0);
+        let mut names = 0;
+        let mut held = 0;
+        let mut waiting = 0;
+        let mut handoffs = 0;
         for listed in model.listed() {
             names += 1;
             held += usize::from(listed.holding() > 0);
@@ -111,7 +114,9 @@ impl Screen {
         let (visible, cursor) = view.places(places.len(), lines(area));
         let state = match &listed {
             Some(listed) => {
-                let (holding, waiting, rate) = (listed.holding(), listed.waiting(), model.rate(listed.handoffs()));
+                let holding = listed.holding();
+                let waiting = listed.waiting();
+                let rate = model.rate(listed.handoffs());
                 format!("{holding} hold, {waiting} wait, {rate:.1} hand-offs/s")
             }
             None => "nobody holds it and nobody waits".to_owned(),

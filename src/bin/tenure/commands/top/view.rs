@@ -57,7 +57,8 @@ impl Scroll {
     fn settle(&mut self, len: usize, height: usize) -> (Range<usize>, usize) {
         let page = isize::try_from(height.max(1)).unwrap_or(isize::MAX);
         let by = self.steps.saturating_add(self.pages.saturating_mul(page));
-        (self.steps, self.pages) = (0, 0);
+        self.steps = 0;
+        self.pages = 0;
         self.cursor = self.cursor.saturating_add_signed(by).min(len.saturating_sub(1));
         let last = len.saturating_sub(height);
         self.offset = self.offset.clamp((self.cursor + 1).saturating_sub(height.max(1)), self.cursor).min(last);
@@ -78,19 +79,27 @@ impl View {
         match key.code {
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return ControlFlow::Break(()),
             KeyCode::Enter if self.typing => self.typing = false,
-            KeyCode::Esc if self.typing => (self.typing, self.filter) = (false, String::new()),
-            KeyCode::Backspace if self.typing => drop(self.filter.pop()),
+            KeyCode::Esc if self.typing => {
+                self.typing = false;
+                self.filter.clear();
+            }
+            KeyCode::Backspace if self.typing => {
+                self.filter.pop();
+            }
             KeyCode::Char(letter) if self.typing => self.filter.push(letter),
             KeyCode::Char('q') => return ControlFlow::Break(()),
-            KeyCode::Esc if self.opened.take().is_none() => return ControlFlow::Break(()),
-            KeyCode::Backspace | KeyCode::Left => self.opened = None,
+            KeyCode::Esc if self.opened.is_none() => return ControlFlow::Break(()),
+            KeyCode::Esc | KeyCode::Backspace | KeyCode::Left => self.opened = None,
             KeyCode::Enter | KeyCode::Right if self.opened.is_none() => {
                 self.queue = Scroll::default();
                 self.opened = self.here.clone();
                 self.kept = self.here.clone();
             }
             KeyCode::Char('s') => self.sort = self.sort.next(),
-            KeyCode::Char('/') => (self.typing, self.opened) = (true, None),
+            KeyCode::Char('/') => {
+                self.typing = true;
+                self.opened = None;
+            }
             code => self.scroll(code),
         }
         ControlFlow::Continue(())
