@@ -11,7 +11,7 @@ use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Parser, Subcommand};
 
 use crate::etcdctl::Variables;
-use crate::options::{HoldOptions, Patience, Scope, duration, listen_address, namespace};
+use crate::options::{HoldOptions, Scope, WaitOptions, duration, listen_address, namespace};
 
 /// What `--help` prints after the options.
 const REFERENCE: &str = include_str!("help/reference.txt");
@@ -42,7 +42,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     pub(crate) common: Common,
     #[command(subcommand)]
-    pub(crate) request: Request,
+    pub(crate) action: Action,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -91,7 +91,7 @@ pub(crate) struct Common {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Request {
+pub(crate) enum Action {
     /// Hold a lock while a command runs, or until Ctrl-C
     ///
     /// Waits until NAME is free, first come, first served. Processes that use the crate `tenure`, Go's `concurrency` or
@@ -283,7 +283,7 @@ pub(crate) struct Lock {
     #[arg(long, value_name = "ADDRESS:PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0.0.0.0:0", conflicts_with = "permits")]
     pub(crate) direct: Option<String>,
     #[command(flatten)]
-    pub(crate) patience: Patience,
+    pub(crate) wait: WaitOptions,
     #[command(flatten)]
     pub(crate) options: HoldOptions,
 }
@@ -298,7 +298,7 @@ pub(crate) struct Elect {
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub(crate) check: Option<SocketAddr>,
     #[command(flatten)]
-    pub(crate) patience: Patience,
+    pub(crate) wait: WaitOptions,
     #[command(flatten)]
     pub(crate) options: HoldOptions,
 }
@@ -324,7 +324,7 @@ pub(crate) struct Once {
     #[arg(long, value_name = "DURATION", default_value = "7d", default_value_if("every", IsPresent, None), value_parser = duration)]
     pub(crate) keep: Option<Duration>,
     #[command(flatten)]
-    pub(crate) patience: Patience,
+    pub(crate) wait: WaitOptions,
     #[command(flatten)]
     pub(crate) options: HoldOptions,
 }

@@ -33,7 +33,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use rustix::process::Signal;
 use tenure::Endpoints as _;
 
-use args::{Arguments, Common, Request};
+use args::{Action, Arguments, Common};
 use commands::{acquire, group, list, observe, revoke, serve, top};
 use failure::{Exit, Failure, USAGE};
 use output::Output;
@@ -44,10 +44,10 @@ fn main() -> ExitCode {
         return code.into();
     }
     let matches = matches();
-    let Arguments { json, mut common, request } =
+    let Arguments { json, mut common, action } =
         Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(json);
-    let exit = run(&mut common, request, &matches, output).unwrap_or_else(|failure| {
+    let exit = run(&mut common, action, &matches, output).unwrap_or_else(|failure| {
         let failure = common.etcdctl.explain(failure);
         output.failure(&failure);
         Exit::Code(failure.code)
@@ -58,8 +58,8 @@ fn main() -> ExitCode {
     exit.code().into()
 }
 
-fn run(common: &mut Common, request: Request, matches: &ArgMatches, output: Output) -> Result<Exit, Failure> {
-    if !matches!(request, Request::Completions { .. } | Request::Man { .. }) {
+fn run(common: &mut Common, action: Action, matches: &ArgMatches, output: Output) -> Result<Exit, Failure> {
+    if !matches!(action, Action::Completions { .. } | Action::Man { .. }) {
         common.endpoints = (&common.endpoints).into_endpoints();
         common.etcdctl = etcdctl::Variables::read(matches)?;
         for message in etcdctl::ignored(&Arguments::command()) {
@@ -68,25 +68,25 @@ fn run(common: &mut Common, request: Request, matches: &ArgMatches, output: Outp
         // Asks for the password before signals are handled, so that Ctrl-C still works.
         connect::find_password(common)?;
     }
-    runtime::start()?.block_on(log::beside(output, dispatch(common, request, output)))
+    runtime::start()?.block_on(log::beside(output, dispatch(common, action, output)))
 }
 
-async fn dispatch(common: &Common, request: Request, output: Output) -> Result<Exit, Failure> {
-    match request {
-        Request::Lock(lock) => acquire::lock(common, lock, output).await,
-        Request::Elect(elect) => acquire::elect(common, elect, output).await,
-        Request::Once(once) => acquire::once(common, once, output).await,
-        Request::Observe { name } => observe::observe(common, &name, output).await,
-        Request::Join(join) => group::join(common, join, output).await,
-        Request::Members { name, watch } => group::members(common, &name, watch, output).await,
-        Request::Partitions { name } => group::partitions(common, &name, output).await,
-        Request::Ls(scope) => list::ls(common, &scope, output).await,
-        Request::Show { name } => list::show(common, &name, output).await,
-        Request::Serve(serve) => serve::serve(common, serve, output).await,
-        Request::Top(top) => top::top(common, top, output).await,
-        Request::Revoke(revoke) => revoke::revoke(common, revoke, output).await,
-        Request::Completions { shell } => completions(shell).await,
-        Request::Man { command } => man(command.as_deref()).await,
+async fn dispatch(common: &Common, action: Action, output: Output) -> Result<Exit, Failure> {
+    match action {
+        Action::Lock(lock) => acquire::lock(common, lock, output).await,
+        Action::Elect(elect) => acquire::elect(common, elect, output).await,
+        Action::Once(once) => acquire::once(common, once, output).await,
+        Action::Observe { name } => observe::observe(common, &name, output).await,
+        Action::Join(join) => group::join(common, join, output).await,
+        Action::Members { name, watch } => group::members(common, &name, watch, output).await,
+        Action::Partitions { name } => group::partitions(common, &name, output).await,
+        Action::Ls(scope) => list::ls(common, &scope, output).await,
+        Action::Show { name } => list::show(common, &name, output).await,
+        Action::Serve(serve) => serve::serve(common, serve, output).await,
+        Action::Top(top) => top::top(common, top, output).await,
+        Action::Revoke(revoke) => revoke::revoke(common, revoke, output).await,
+        Action::Completions { shell } => completions(shell).await,
+        Action::Man { command } => man(command.as_deref()).await,
     }
 }
 

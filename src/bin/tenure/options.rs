@@ -19,7 +19,7 @@ pub(crate) struct Scope {
 
 /// How long to wait for the lock.
 #[derive(Debug, Args)]
-pub(crate) struct Patience {
+pub(crate) struct WaitOptions {
     /// Do not wait: if the lock is not free, return 124.
     #[arg(long = "try", conflicts_with = "timeout")]
     pub(crate) now: bool,

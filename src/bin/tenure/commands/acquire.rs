@@ -14,7 +14,7 @@ use super::{claim, schedule};
 use crate::args::{Common, Elect, Lock, MIN_TTL_OF_COMMAND, Once};
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
-use crate::options::{HoldOptions, OnRevocation, Patience};
+use crate::options::{HoldOptions, OnRevocation, WaitOptions};
 use crate::output::{HoldEvent, Output, describe};
 use crate::process::held::Hold;
 use crate::process::run;
@@ -28,7 +28,7 @@ const LONG: Duration = Duration::from_secs(5);
 const LATER: Duration = Duration::from_millis(200);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
-    let Lock { name, shared, permits, count, number, direct, patience: Patience { now, timeout }, options } = lock;
+    let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         if let Some(count) = number {
             let pool = session.numbers(&name, count);
@@ -63,11 +63,11 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
         };
         Ok(guard.map_or(Waited::NotFree, |guard| Waited::Held(Hold::Lock(guard))))
     };
-    keep(common, &options, direct, Wish { numbers: number, ..Wish::new(&name, timeout) }, acquire, output).await
+    keep(common, &options, direct, Wanted { numbers: number, ..Wanted::new(&name, timeout) }, acquire, output).await
 }
 
 pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
-    let Elect { name, value, check: address, patience: Patience { now, timeout }, options } = elect;
+    let Elect { name, value, check: address, wait: WaitOptions { now, timeout }, options } = elect;
     let check = Check::default();
     if let Some(address) = address {
         check.clone().listen(address, output).await?;
@@ -84,11 +84,11 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
         check.elected(&term);
         Ok(Waited::Held(Hold::Leadership(term)))
     };
-    keep(common, &options, None, Wish::new(&name, timeout), acquire, output).await
+    keep(common, &options, None, Wanted::new(&name, timeout), acquire, output).await
 }
 
 pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<Exit, Failure> {
-    let Once { name, slot, every, again, at_most_once, keep: memory, patience: Patience { now, timeout }, options } =
+    let Once { name, slot, every, again, at_most_once, keep: memory, wait: WaitOptions { now, timeout }, options } =
         once;
     if options.command.is_empty() {
         return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
@@ -121,18 +121,18 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
             None => claiming.await,
         }
     };
-    keep(common, &options, None, Wish::new(&name, timeout), acquire, output).await
+    keep(common, &options, None, Wanted::new(&name, timeout), acquire, output).await
 }
 
 /// What to wait for, and for how long.
-struct Wish<'a> {
+struct Wanted<'a> {
     name: &'a str,
     /// How many numbers there are, if it is for one of them.
     numbers: Option<u32>,
     limit: TimeLimit,
 }
 
-impl<'a> Wish<'a> {
+impl<'a> Wanted<'a> {
     fn new(name: &'a str, limit: Option<Duration>) -> Self {
         Self { name, numbers: None, limit: TimeLimit::from_now(limit) }
     }
@@ -159,18 +159,18 @@ async fn keep(
     common: &Common,
     options: &HoldOptions,
     direct: Option<String>,
-    wish: Wish<'_>,
+    wanted: Wanted<'_>,
     acquire: impl AsyncFnOnce(Session, Option<Duration>) -> Result<Waited>,
     output: Output,
 ) -> Result<Exit, Failure> {
     let work = async |session: &Session, signals: &mut Signals| {
         // The limit of the call itself comes first, and knows more.
-        let limit = wish.limit.for_answer().saturating_add(2 * LATER);
+        let limit = wanted.limit.for_answer().saturating_add(2 * LATER);
         let hold = tokio::select! {
             // What arrived before the command began is not for the command.
             biased;
             signal = signals.ending() => return Ok(Exit::by(signal)),
-            waited = timeout(limit, wait(session, options, &wish, acquire, output)) => {
+            waited = timeout(limit, wait(session, options, &wanted, acquire, output)) => {
                 waited.unwrap_or_else(|_| Err(no_answer(common)))?
             }
         };
@@ -180,7 +180,7 @@ async fn keep(
             Some(hold) => run::command(session, hold, options, signals, output).await,
         }
     };
-    in_session(common, for_hold(options, direct)?, wish.limit, &FORWARDED, work).await
+    in_session(common, for_hold(options, direct)?, wanted.limit, &FORWARDED, work).await
 }
 
 /// Returns the options of a session that holds.
@@ -196,20 +196,20 @@ fn for_hold(options: &HoldOptions, direct: Option<String>) -> Result<SessionOpti
 async fn wait(
     session: &Session,
     options: &HoldOptions,
-    wish: &Wish<'_>,
+    wanted: &Wanted<'_>,
     acquire: impl AsyncFnOnce(Session, Option<Duration>) -> Result<Waited>,
     output: Output,
 ) -> Result<Option<Hold>, Failure> {
-    let name = wish.name;
+    let name = wanted.name;
     let telling = async {
         if !options.quiet {
             sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG }).await;
-            output.note(format_args!("{name}: waiting{}", wish.obstacle(session).await));
+            output.note(format_args!("{name}: waiting{}", wanted.obstacle(session).await));
         }
         std::future::pending().await
     };
     let waited = tokio::select! {
-        waited = acquire(session.clone(), wish.limit.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
+        waited = acquire(session.clone(), wanted.limit.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
         () = telling => unreachable!("it never completes"),
     };
     match waited {
@@ -224,9 +224,10 @@ async fn wait(
             Ok(None)
         }
         Waited::NotFree => {
-            let limit = wish.limit.length.map(|limit| format!(" within {}", humantime::format_duration(limit)));
-            let ahead =
-                timeout(if limit.is_some() { LATER } else { ANSWER }, wish.obstacle(session)).await.unwrap_or_default();
+            let limit = wanted.limit.length.map(|limit| format!(" within {}", humantime::format_duration(limit)));
+            let ahead = timeout(if limit.is_some() { LATER } else { ANSWER }, wanted.obstacle(session))
+                .await
+                .unwrap_or_default();
             Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))
         }
     }

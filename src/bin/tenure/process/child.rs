@@ -16,14 +16,14 @@ use super::terminal;
 
 /// The process group of the child.
 #[derive(Debug)]
-pub(crate) struct Group {
+pub(crate) struct ProcessGroup {
     pub(crate) id: Pid,
     /// Once the child is reaped, the system may give its id to another process.
     reaped: Mutex<bool>,
     told_to_end: AtomicBool,
 }
 
-impl Group {
+impl ProcessGroup {
     /// Sends a signal to the whole group. An empty group is no error. Returns false if all of its processes belong to
     /// another user, as under `sudo`.
     pub(crate) fn signal(&self, signal: Signal) -> bool {
@@ -72,7 +72,7 @@ fn lives(process: Pid) -> bool {
 
 pub(crate) struct Child {
     process: process::Child,
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<ProcessGroup>,
     news: unix::Signal,
 }
 
@@ -89,7 +89,7 @@ impl Child {
         let news = unix::signal(SignalKind::child())?;
         let process = command.process_group(0).spawn()?;
         let id = Pid::from_child(&process);
-        let group = Arc::new(Group { id, reaped: Mutex::new(false), told_to_end: AtomicBool::new(false) });
+        let group = Arc::new(ProcessGroup { id, reaped: Mutex::new(false), told_to_end: AtomicBool::new(false) });
         Ok(Self { process, group, news })
     }
 

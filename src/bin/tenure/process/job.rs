@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::child::{Change, Child, Group};
+use super::child::{Change, Child, ProcessGroup};
 use super::held::Hold;
 use super::launcher;
 use super::signals::{ENDING, Signals};
@@ -37,7 +37,7 @@ enum Stage {
 }
 
 pub(crate) struct Job<'a> {
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<ProcessGroup>,
     child: Child,
     stage: Stage,
     /// The signal that has stopped the command, until the command continues.

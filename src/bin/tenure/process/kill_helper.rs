@@ -15,7 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::child::Group;
+use super::child::ProcessGroup;
 use super::launcher;
 
 const ASKED: &str = "__guard-group";
@@ -27,7 +27,7 @@ pub(crate) struct KillHelper {
 }
 
 impl KillHelper {
-    pub(crate) fn start(group: &Group) -> io::Result<Self> {
+    pub(crate) fn start(group: &ProcessGroup) -> io::Result<Self> {
         let mut command = launcher::this_program()?;
         command.arg(ASKED).arg(group.id.as_raw_nonzero().to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::child::Group;
+use super::child::ProcessGroup;
 use super::held::Hold;
 use super::kill_helper::KillHelper;
 use crate::options::OnJeopardy;
@@ -41,7 +41,7 @@ pub(crate) struct Watchdog {
 /// What the watchdog watches, and what it does.
 pub(crate) struct WatchdogConfig {
     pub(crate) hold: Arc<Hold>,
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<ProcessGroup>,
     pub(crate) kill_helper: KillHelper,
     /// As granted.
     pub(crate) ttl: Duration,
