@@ -1,4 +1,11 @@
 //! Reads what stands in etcd, for the subcommands that show it.
+//!
+//! | file | question |
+//! |---|---|
+//! | [`reader`] | Which requests are sent? |
+//! | [`queues`] | Which keys form a queue, and who holds? |
+//! | [`partitions`] | Who is in a group, and who has which partition? |
+//! | [`live`] | How do `top` and `serve` keep all of that up to date? |
 
 pub(crate) mod live;
 pub(crate) mod partitions;

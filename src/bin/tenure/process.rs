@@ -1,4 +1,15 @@
 //! Runs the user's command under a hold, and ends it in time.
+//!
+//! Read it in the order in which things happen:
+//!
+//! | file | question |
+//! |---|---|
+//! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
+//! | [`launcher`], [`child`] | How does the command start, and how is its process group watched? |
+//! | [`job`], [`terminal`] | When has it ended? Who has the terminal, and what does Ctrl-Z do? |
+//! | [`signals`] | Which signals are passed on, and which end `tenure`? |
+//! | [`watchdog`] | When does the command get SIGTERM and SIGKILL? |
+//! | [`kill_helper`] | Who kills it if `tenure` itself is killed or stopped? |
 
 mod child;
 pub(crate) mod held;
