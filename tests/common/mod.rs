@@ -6,11 +6,13 @@ pub(crate) mod backend;
 pub(crate) mod etcdctl;
 pub(crate) mod grpc_proxy;
 pub(crate) mod log;
+pub(crate) mod mesh;
 #[path = "../../src/testing/port.rs"]
 pub(crate) mod port;
 pub(crate) mod proxy;
 pub(crate) mod rewind;
 pub(crate) mod tools;
+pub(crate) mod web_proxy;
 
 use std::fmt::Debug;
 use std::future::ready;
@@ -144,6 +146,11 @@ impl World {
     async fn start() -> TestResult<Self> {
         let tasks = tasks();
         Self::new(tasks, Backend::Real(Etcd::start().await?)).await
+    }
+
+    /// For a test that does not check what is left, because it ends members or starts tasks that serve.
+    pub(crate) async fn on(etcd: Etcd) -> TestResult<Self> {
+        Self::new(tasks(), Backend::Real(etcd)).await
     }
 
     async fn new(tasks: usize, etcd: Backend) -> TestResult<Self> {
