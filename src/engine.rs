@@ -101,6 +101,13 @@ impl Engine {
         }
     }
 
+    /// Notes that a request may take effect whatever its reply says: a proxy may have passed it on before it refused it.
+    pub(crate) fn doubt(&mut self, request: &Request) {
+        if request.config.lease == self.context.config.lease {
+            self.report(request.name.prefix().as_bytes(), |queue, _| queue.doubt(request.id));
+        }
+    }
+
     pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
         if request.config.lease == self.context.config.lease {
             self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request.id, reply));

@@ -7,7 +7,11 @@ mod text;
 use std::fmt;
 
 pub(crate) use self::call::CallError;
-pub(crate) use self::status::{Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, verdict};
+#[cfg(feature = "fake")]
+pub(crate) use self::status::was_not_sent;
+pub(crate) use self::status::{
+    Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, unsent, verdict,
+};
 pub(crate) use self::text::{NO_FULL_ETCD, NO_PORT, explain, explain_tls_options, has_hint};
 use crate::printable::printable;
 
@@ -29,8 +33,8 @@ pub enum Error {
     /// The session is closed: somebody called [`Session::close`](crate::Session::close), or its runtime shut down.
     Closed,
 
-    /// etcd did not answer: the connection broke, or the time limit passed. The request may or may not have taken
-    /// effect. This is not gRPC's status `UNKNOWN`, which is an [`Etcd`](Self::Etcd) error.
+    /// The request may or may not have taken effect: the connection broke, the time limit passed, a proxy answered in
+    /// etcd's place, or a transaction met a full database. This is not gRPC's status `UNKNOWN`, which is an [`Etcd`](Self::Etcd) error.
     Unknown,
 
     /// The name is not valid. No request was sent.

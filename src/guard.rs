@@ -201,7 +201,7 @@ impl Guard {
     ///
     /// The reply is that of `txn`. Its own conditions decide between its branches, as usual. The revision in its header
     /// is 0; the header of each put or delete in it has the real one. `txn` can have at most 127 operations and 127
-    /// conditions: one less than etcd's `--max-txn-ops`. It is sent once, and never repeated.
+    /// conditions: one less than etcd's `--max-txn-ops`. It is applied once at most.
     ///
     /// Do not put your data [directly below the name of the lock](crate::guide::mistakes#the-data-lies-below-the-lock):
     /// every key there is a part of the queue. If such a put has no lease, the crate logs a warning.
@@ -209,8 +209,9 @@ impl Guard {
     /// # Errors
     ///
     /// [`Error::Lost`](crate::Error::Lost) if you do not hold the lock: nothing was written.
-    /// [`Error::Unknown`](crate::Error::Unknown) if etcd did not answer in time: the transaction may have been applied.
-    /// [`Error::Etcd`](crate::Error::Etcd) if etcd refused it.
+    /// [`Error::Unknown`](crate::Error::Unknown) if etcd did not answer in time, if a proxy answered in its place, or if
+    /// the database is full: the transaction may have been applied, and a warning gives the reason.
+    /// [`Error::Etcd`](crate::Error::Etcd) if etcd refused it or could not be reached: nothing was written.
     ///
     /// # Cancel safety
     ///

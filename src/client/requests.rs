@@ -11,7 +11,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::kv::Kv;
-use crate::error::{CallError, Error, Result, Verdict, is_compacted, verdict};
+use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
 use crate::reach::Reach;
 use crate::retry;
 use crate::sync::lock;
@@ -158,7 +158,8 @@ impl Requests {
         .await
     }
 
-    /// Commits `txn` once. Sends it again, for as long as one call may take, only if it was not applied for sure.
+    /// Commits `txn` once. Sends it again, for as long as one call may take, only with proof that it had no effect.
+    /// Every failure without that proof is [`Error::Unknown`].
     pub(crate) async fn write_once(&self, txn: &Txn) -> Result<TxnResponse> {
         let begun = Instant::now();
         let mut delays = retry::delays();
@@ -168,6 +169,12 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
+            if !error.is_without_effect() {
+                if let CallError::Etcd(error) = &error {
+                    tracing::warn!(reason = %explain(error), "the outcome of a transaction is unknown");
+                }
+                return Err(Error::Unknown);
+            }
             match error.verdict() {
                 // The user's transaction reads at a revision that is gone for good.
                 Verdict::Again if matches!(&error, CallError::Etcd(error) if is_compacted(error)) => {

@@ -290,12 +290,16 @@ impl Leave {
                         false => Gone::Before,
                     };
                 }
-                Err(error) => match error.verdict() {
-                    Verdict::Never | Verdict::Exhausted if !unsure => return Gone::Unheard(self.core.failed(error)),
-                    Verdict::Unknown => unsure = true,
-                    Verdict::Reauthenticate => drop(self.core.reauthenticate().await),
-                    Verdict::Never | Verdict::Exhausted | Verdict::NoLease | Verdict::Again => {}
-                },
+                Err(error) => {
+                    unsure |= error.may_come_late();
+                    match error.verdict() {
+                        Verdict::Never | Verdict::Exhausted if !unsure => {
+                            return Gone::Unheard(self.core.failed(error));
+                        }
+                        Verdict::Reauthenticate => drop(self.core.reauthenticate().await),
+                        _ => {}
+                    }
+                }
             }
             sleep(delays.next()).await;
         }

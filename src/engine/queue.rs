@@ -288,6 +288,12 @@ impl Queue {
         }
     }
 
+    pub(super) fn doubt(&mut self, id: RequestId) {
+        if let Some(sent) = self.requests.get(&id) {
+            self.may_come_late(&sent.request.clone());
+        }
+    }
+
     pub(super) fn needs_sweep(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
         self.is_idle() || has_young || self.waits.read.is_some() || !self.exits.batches.is_empty()

@@ -1,6 +1,6 @@
 //! Why one call to etcd has failed.
 
-use super::status::{Verdict, verdict};
+use super::status::{Verdict, is_without_effect, verdict};
 
 /// The error of a call that has a time limit.
 #[derive(Debug, thiserror::Error)]
@@ -20,5 +20,15 @@ impl CallError {
             Self::TimedOut => Verdict::Unknown,
             Self::Etcd(error) => verdict(error),
         }
+    }
+
+    /// Returns whether it is proved that etcd has not applied the request, and never will.
+    pub(crate) fn is_without_effect(&self) -> bool {
+        matches!(self, Self::Etcd(error) if is_without_effect(error))
+    }
+
+    /// Returns whether the request may still take effect. With "no space", etcd is done with it one way or the other.
+    pub(crate) fn may_come_late(&self) -> bool {
+        !self.is_without_effect() && self.verdict() != Verdict::Exhausted
     }
 }

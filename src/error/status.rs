@@ -1,5 +1,14 @@
-//! What a failed call means for the next one: a table of every status that etcd, gRPC and the client can give to the
-//! requests of this crate.
+//! What a failed call means: whether another try can help, and whether it is proved that etcd has not applied it.
+//!
+//! 1. A proxy may answer by itself, with any code and text, also after it has passed the request on. So a code is no
+//!    proof, and neither is a part of a text.
+//! 2. There are three proofs: our own transport has not sent the request; HTTP/2 has refused its stream; etcd has refused
+//!    it with one of its own whole texts.
+
+use std::error::Error as StdError;
+use std::{fmt, iter};
+
+use tonic::Status;
 
 /// The gRPC status codes that decide something here.
 pub(crate) mod code {
@@ -16,7 +25,8 @@ pub(crate) mod code {
     pub(crate) const UNAUTHENTICATED: i32 = 16;
 }
 
-/// What a failed call means for the next one.
+/// What a failed call means for the next one. Whoever forgets the request, or repeats a write that does harm twice, also
+/// asks [`is_without_effect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// It took no effect: send it again, elsewhere.
@@ -27,7 +37,7 @@ pub(crate) enum Verdict {
     Reauthenticate,
     /// The lease that the request names does not exist.
     NoLease,
-    /// There is no space left: nothing was done, a delete may still pass.
+    /// There is no space left. The write that fills the database is applied all the same. A deletion can still pass.
     Exhausted,
     /// It will not pass however often it is sent.
     Never,
@@ -35,67 +45,52 @@ pub(crate) enum Verdict {
 
 use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 
-/// A status code, a part of the status's text, and what both together mean. The first row that fits counts. A status that
-/// fits none is ambiguous: a connection that breaks reports `UNKNOWN`, a time limit `CANCELLED`.
-const MEANINGS: &[(i32, &str, Verdict)] = &[
-    (code::UNKNOWN, "invalid auth token", Reauthenticate),
-    (code::UNKNOWN, "revision of auth store is old", Reauthenticate),
-    // etcd's `grpc-proxy` passes errors on by their texts, without their codes.
-    (code::UNKNOWN, "lease not found", NoLease),
-    (code::UNKNOWN, "etcdserver: permission denied", Never),
-    (code::UNKNOWN, "request is too large", Never),
-    (code::UNKNOWN, "user name is empty", Never),
-    (code::UNKNOWN, "database space exceeded", Exhausted),
-    (code::UNKNOWN, "too many requests", Again),
-    (code::INVALID_ARGUMENT, "invalid auth token", Reauthenticate),
-    (code::INVALID_ARGUMENT, "revision of auth store is old", Reauthenticate),
-    // A wrong password, no user name, a request above etcd's own limit, too many operations.
-    (code::INVALID_ARGUMENT, "", Never),
-    (code::NOT_FOUND, "lease not found", NoLease),
-    (code::NOT_FOUND, "", Never),
-    (code::PERMISSION_DENIED, "", Never),
-    // gRPC's own words for a message above its limit, which is a little higher than etcd's.
-    (code::RESOURCE_EXHAUSTED, "message larger than max", Never),
+/// The whole texts with which etcd refuses a request. Their codes do not count: they differ between versions, and etcd's
+/// `grpc-proxy` drops them.
+const REFUSALS: &[(&str, Verdict)] = &[
+    ("etcdserver: no leader", Again),
+    ("etcdserver: not capable", Again),
+    ("etcdserver: rpc not supported for learner", Again),
     // The members have not kept up with what they have accepted.
-    (code::RESOURCE_EXHAUSTED, "too many requests", Again),
-    (code::RESOURCE_EXHAUSTED, "etcdserver", Exhausted),
-    // Since etcd 3.6. Another member, or the same one a moment later, can do it.
-    (code::FAILED_PRECONDITION, "not supported for learner", Again),
-    (code::FAILED_PRECONDITION, "not capable", Again),
-    // A user that was deleted, authentication that was switched off.
-    (code::FAILED_PRECONDITION, "", Never),
-    // A reply above the client's limit.
-    (code::OUT_OF_RANGE, "message length too large", Never),
-    (code::OUT_OF_RANGE, "lease TTL", Never),
-    // A revision that is compacted, or that a lagging member does not have yet.
-    (code::OUT_OF_RANGE, "mvcc", Again),
-    // Another server than etcd, or one that is too old.
-    (code::UNIMPLEMENTED, "", Never),
-    (code::UNAVAILABLE, "connect error", Again),
-    (code::UNAVAILABLE, "dns error", Again),
-    // TLS: no request was sent yet.
-    (code::UNAVAILABLE, "tls handshake", Again),
-    (code::UNAVAILABLE, "invalid peer certificate", Again),
-    (code::UNAVAILABLE, "corrupt message", Again),
-    (code::UNAVAILABLE, "fatal alert", Again),
-    (code::UNAVAILABLE, "no leader", Again),
-    (code::UNAVAILABLE, "not supported for learner", Again),
-    (code::UNAVAILABLE, "not capable", Again),
-    // A corrupt cluster refuses everything until an operator has repaired it.
-    (code::DATA_LOSS, "", Never),
-    (code::UNAUTHENTICATED, "", Reauthenticate),
+    ("etcdserver: too many requests", Again),
+    ("etcdserver: mvcc: required revision has been compacted", Again),
+    // A member that lags does not have it yet.
+    ("etcdserver: mvcc: required revision is a future revision", Again),
+    ("etcdserver: invalid auth token", Reauthenticate),
+    ("etcdserver: revision of auth store is old", Reauthenticate),
+    ("auth: invalid auth token", Reauthenticate),
+    ("auth: revision of auth store is old", Reauthenticate),
+    ("etcdserver: requested lease not found", NoLease),
+    ("etcdserver: mvcc: database space exceeded", Exhausted),
+    ("etcdserver: authentication failed, invalid user ID or password", Never),
+    ("etcdserver: authentication is not enabled", Never),
+    ("etcdserver: corrupt cluster", Never),
+    ("etcdserver: duplicate key given in txn request", Never),
+    ("etcdserver: invalid sort option", Never),
+    ("etcdserver: key is not provided", Never),
+    ("etcdserver: key not found", Never),
+    ("etcdserver: lease is provided", Never),
+    ("etcdserver: permission denied", Never),
+    ("etcdserver: request is too large", Never),
+    ("etcdserver: too large lease TTL", Never),
+    ("etcdserver: too many operations in txn request", Never),
+    ("etcdserver: user name is empty", Never),
+    ("etcdserver: user name not found", Never),
+    ("etcdserver: value is provided", Never),
 ];
 
-/// What a status means, by its code and its text.
-pub(super) fn meaning(code: i32, text: &str) -> Verdict {
-    let row = MEANINGS.iter().find(|(of, part, _)| *of == code && text.contains(part));
-    row.map_or(Unknown, |(.., verdict)| *verdict)
-}
+/// How etcd's gRPC server begins to say that it has not read a request. Its limit is a little higher than etcd's.
+const NOT_READ: &str = "grpc: received message larger than max (";
 
 /// Judges a failed call.
 pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
     match error {
-        etcd_client::Error::GRpcStatus(status) => meaning(status.code().into(), status.message()),
+        etcd_client::Error::GRpcStatus(status) => {
+            match refusal(status.message()).unwrap_or_else(|| guess(status.code().into(), status.message())) {
+                Unknown if was_not_sent(status) => Again,
+                verdict => verdict,
+            }
+        }
         // The client's one error for a lease that is gone and for a stream that broke.
         etcd_client::Error::LeaseKeepAliveError(why) if why == "lease not found" => NoLease,
         etcd_client::Error::LeaseKeepAliveError(_)
@@ -106,9 +101,78 @@ pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
     }
 }
 
+/// Returns whether it is proved that etcd has not applied the request, and never will.
+pub(crate) fn is_without_effect(error: &etcd_client::Error) -> bool {
+    let etcd_client::Error::GRpcStatus(status) = error else { return false };
+    let is_refused = refusal(status.message()).is_some_and(|verdict| verdict != Exhausted);
+    is_refused || status.message().starts_with(NOT_READ) || was_not_sent(status)
+}
+
+/// Judges the code and the text of an [`Error::Etcd`](super::Error::Etcd), which begins with where it happened.
+pub(super) fn meaning(code: i32, message: &str) -> Verdict {
+    let row = REFUSALS.iter().find(|(text, _)| message.ends_with(text));
+    row.map_or_else(|| guess(code, message), |(_, verdict)| *verdict)
+}
+
+fn refusal(message: &str) -> Option<Verdict> {
+    REFUSALS.iter().find(|(text, _)| *text == message).map(|(_, verdict)| *verdict)
+}
+
+/// Says whether another try can help after a status that may be anybody's. It never says [`Again`], which needs proof.
+fn guess(code: i32, message: &str) -> Verdict {
+    match code {
+        code::INVALID_ARGUMENT
+        | code::NOT_FOUND
+        | code::PERMISSION_DENIED
+        | code::FAILED_PRECONDITION
+        | code::UNIMPLEMENTED
+        | code::DATA_LOSS => Never,
+        code::RESOURCE_EXHAUSTED if message.contains("message larger than max") => Never,
+        code::OUT_OF_RANGE if message.contains("message length too large") => Never,
+        code::UNAUTHENTICATED => Reauthenticate,
+        _ => Unknown,
+    }
+}
+
+/// Returns whether the client's own transport has kept the request, or HTTP/2 has refused its stream. Only the client can
+/// give a status a source, so no server can imitate this.
+pub(crate) fn was_not_sent(status: &Status) -> bool {
+    let mut causes = iter::successors(status.source(), |&cause| cause.source());
+    causes.any(|cause| cause.is::<Unsent>() || cause.is::<tonic::ConnectError>() || is_refused_stream(cause))
+}
+
+/// RFC 9113, 8.7: the server has not processed a stream that it refuses, or one above the last of its GOAWAY. h2 reports
+/// the server's GOAWAY only to such streams.
+fn is_refused_stream(cause: &(dyn StdError + 'static)) -> bool {
+    let Some(error) = cause.downcast_ref::<h2::Error>() else { return false };
+    error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+}
+
+/// Returns the failure of a request that has never left, because no connection was found for this reason.
+pub(crate) fn unsent(reason: Status) -> Status {
+    let mut status = Status::new(reason.code(), reason.message());
+    status.set_source(std::sync::Arc::new(Unsent(reason)));
+    status
+}
+
+#[derive(Debug)]
+struct Unsent(Status);
+
+impl fmt::Display for Unsent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.message())
+    }
+}
+
+impl StdError for Unsent {
+    fn source(&self) -> Option<&(dyn StdError + 'static)> {
+        self.0.source()
+    }
+}
+
 /// Whether etcd's text, in a status or in the reason of a cancelled watch, asks for a new token.
 pub(crate) fn is_stale_token(message: &str) -> bool {
-    meaning(code::UNKNOWN, message) == Reauthenticate
+    REFUSALS.iter().any(|(text, verdict)| *verdict == Reauthenticate && message.contains(text))
 }
 
 /// Whether the reason of a cancelled watch, which has no status code, is a missing permission.
@@ -128,91 +192,68 @@ pub(crate) fn is_compacted(error: &etcd_client::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
-    const CANCELLED: i32 = 1;
-    const DEADLINE_EXCEEDED: i32 = 4;
-    const INTERNAL: i32 = 13;
-
-    /// Statuses as they were seen, or as the sources of etcd, grpc-go and tonic have them.
-    const SEEN: &[(i32, &str, Verdict)] = &[
-        (CANCELLED, "Timeout expired", Unknown),
-        (CANCELLED, "operation was canceled", Unknown),
-        (code::UNKNOWN, "transport error", Unknown),
-        (code::UNKNOWN, "h2 protocol error: error reading a body from connection", Unknown),
-        (code::UNKNOWN, "protocol error: missing grpc-status trailer", Unknown),
-        (code::UNKNOWN, "etcdserver: invalid auth token", Reauthenticate),
-        (code::UNKNOWN, "auth: revision of auth store is old", Reauthenticate),
-        (code::INVALID_ARGUMENT, "etcdserver: invalid auth token", Reauthenticate),
-        (code::INVALID_ARGUMENT, "etcdserver: revision of auth store is old", Reauthenticate),
-        (code::INVALID_ARGUMENT, "etcdserver: request is too large", Never),
-        (code::INVALID_ARGUMENT, "etcdserver: too many operations in txn request", Never),
-        (code::INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request", Never),
-        (code::INVALID_ARGUMENT, "etcdserver: user name is empty", Never),
-        (code::INVALID_ARGUMENT, "etcdserver: authentication failed, invalid user ID or password", Never),
-        (DEADLINE_EXCEEDED, "context deadline exceeded", Unknown),
-        (code::UNKNOWN, "etcdserver: requested lease not found", NoLease),
-        (code::UNKNOWN, "etcdserver: permission denied", Never),
-        (code::UNKNOWN, "etcdserver: request is too large", Never),
-        (code::UNKNOWN, "etcdserver: user name is empty", Never),
-        (code::UNKNOWN, "etcdserver: mvcc: database space exceeded", Exhausted),
-        (code::NOT_FOUND, "etcdserver: requested lease not found", NoLease),
-        (code::NOT_FOUND, "etcdserver: member not found", Never),
-        (code::PERMISSION_DENIED, "etcdserver: permission denied", Never),
-        (code::RESOURCE_EXHAUSTED, "grpc: received message larger than max (3000008 vs. 2097152)", Never),
-        (code::RESOURCE_EXHAUSTED, "trying to send message larger than max (2147483652 vs. 2147483647)", Never),
-        (code::RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded", Exhausted),
-        (code::RESOURCE_EXHAUSTED, "etcdserver: too many requests", Again),
-        (code::UNKNOWN, "etcdserver: too many requests", Again),
-        (code::RESOURCE_EXHAUSTED, "h2 protocol error: http2 error", Unknown),
-        (code::FAILED_PRECONDITION, "etcdserver: rpc not supported for learner", Again),
-        (code::FAILED_PRECONDITION, "etcdserver: not capable", Again),
-        (code::UNAVAILABLE, "etcdserver: not capable", Again),
-        (code::FAILED_PRECONDITION, "etcdserver: user name not found", Never),
-        (code::FAILED_PRECONDITION, "etcdserver: authentication is not enabled", Never),
-        (
-            code::OUT_OF_RANGE,
-            "Error, decoded message length too large: found 6000155 bytes, the limit is: 4194304 bytes",
-            Never,
-        ),
-        (code::OUT_OF_RANGE, "etcdserver: too large lease TTL", Never),
-        (code::OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted", Again),
-        (code::OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision", Again),
-        (code::UNIMPLEMENTED, "grpc-status header missing, mapped from HTTP status code 404", Never),
-        (INTERNAL, "Missing response message.", Unknown),
-        (code::UNAVAILABLE, "tcp connect error", Again),
-        (code::UNAVAILABLE, "dns error", Again),
-        (code::UNAVAILABLE, "etcdserver: no leader", Again),
-        (code::UNAVAILABLE, "etcdserver: rpc not supported for learner", Again),
-        (code::UNAVAILABLE, "tls handshake eof", Again),
-        (code::UNAVAILABLE, "invalid peer certificate: UnknownIssuer", Again),
-        (code::UNAVAILABLE, "received corrupt message of type InvalidContentType", Again),
-        (code::UNAVAILABLE, "received fatal alert: HandshakeFailure", Again),
-        (code::UNAVAILABLE, "etcdserver: leader changed", Unknown),
-        (code::UNAVAILABLE, "etcdserver: server stopped", Unknown),
-        (code::UNAVAILABLE, "etcdserver: request timed out", Unknown),
-        (code::UNAVAILABLE, "etcdserver: request timed out, possibly due to previous leader failure", Unknown),
-        (code::DATA_LOSS, "etcdserver: corrupt cluster", Never),
-        (code::UNAUTHENTICATED, "etcdserver: invalid auth token", Reauthenticate),
+    /// Statuses as they were seen, or as the sources of etcd, grpc-go and tonic have them. The last column says whether
+    /// the status proves that the request had no effect.
+    const SEEN: &[(Code, &str, Verdict, bool)] = &[
+        (Code::Unavailable, "etcdserver: no leader", Again, true),
+        (Code::Unavailable, "etcdserver: rpc not supported for learner", Again, true),
+        (Code::FailedPrecondition, "etcdserver: rpc not supported for learner", Again, true),
+        (Code::ResourceExhausted, "etcdserver: too many requests", Again, true),
+        (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", Again, true),
+        (Code::Unauthenticated, "etcdserver: invalid auth token", Reauthenticate, true),
+        (Code::InvalidArgument, "etcdserver: revision of auth store is old", Reauthenticate, true),
+        (Code::NotFound, "etcdserver: requested lease not found", NoLease, true),
+        (Code::PermissionDenied, "etcdserver: permission denied", Never, true),
+        (Code::ResourceExhausted, "grpc: received message larger than max (3000008 vs. 2097152)", Never, true),
+        // Through `grpc-proxy`.
+        (Code::Unknown, "auth: revision of auth store is old", Reauthenticate, true),
+        (Code::Unknown, "etcdserver: requested lease not found", NoLease, true),
+        (Code::Unknown, "etcdserver: permission denied", Never, true),
+        (Code::Unknown, "etcdserver: mvcc: database space exceeded", Exhausted, false),
+        // etcd has, or may have, proposed the request.
+        (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", Exhausted, false),
+        (Code::Unavailable, "etcdserver: leader changed", Unknown, false),
+        (Code::Unavailable, "etcdserver: server stopped", Unknown, false),
+        (Code::Unavailable, "etcdserver: request timed out", Unknown, false),
+        (Code::DeadlineExceeded, "context deadline exceeded", Unknown, false),
+        (Code::OutOfRange, "Error, decoded message length too large: found 6000155 bytes", Never, false),
+        // The connection.
+        (Code::Cancelled, "Timeout expired", Unknown, false),
+        (Code::Unknown, "h2 protocol error: error reading a body from connection", Unknown, false),
+        (Code::ResourceExhausted, "h2 protocol error: http2 error", Unknown, false),
+        // Proxies.
+        (Code::Unavailable, "upstream connect error or disconnect/reset before headers", Unknown, false),
+        (Code::Unavailable, "tcp connect error", Unknown, false),
+        (Code::Unavailable, "the last try has failed: etcdserver: no leader", Unknown, false),
+        (Code::ResourceExhausted, "too many requests", Unknown, false),
+        (Code::NotFound, "lease not found in the cache", Never, false),
+        (Code::PermissionDenied, "RBAC: access denied", Never, false),
+        (Code::Unauthenticated, "Jwt is expired", Reauthenticate, false),
+        (Code::Unimplemented, "grpc-status header missing, mapped from HTTP status code 404", Never, false),
     ];
+
+    fn judged(status: Status) -> (Verdict, bool) {
+        let error = etcd_client::Error::GRpcStatus(status);
+        (verdict(&error), is_without_effect(&error))
+    }
 
     #[test]
     fn each_status_means_what_it_should() {
-        for (code, text, verdict) in SEEN {
-            assert_eq!(meaning(*code, text), *verdict, "{code} {text}");
+        for &(code, text, verdict, is_proof) in SEEN {
+            assert_eq!(judged(Status::new(code, text)), (verdict, is_proof), "{code:?} {text}");
         }
     }
 
-    /// A row that no status reaches is wrong, or hidden by one above it.
     #[test]
-    fn each_row_is_reached_by_a_status() {
-        for (at, row) in MEANINGS.iter().enumerate() {
-            let fits = |(of, part, _): &(i32, &str, Verdict), (code, text, _): &(i32, &str, Verdict)| {
-                of == code && text.contains(part)
-            };
-            let reaches = |seen: &&(i32, &str, Verdict)| MEANINGS.iter().position(|row| fits(row, seen)) == Some(at);
-            assert!(SEEN.iter().any(|seen| reaches(&seen)), "{row:?}");
-        }
+    fn a_request_that_has_never_left_had_no_effect() {
+        let refused = tonic::ConnectError(std::io::Error::from(std::io::ErrorKind::ConnectionRefused).into());
+        assert_eq!(judged(Status::from_error(refused.into())), (Again, true));
+        assert_eq!(judged(unsent(Status::unavailable("etcdserver: request timed out"))), (Again, true));
+        assert_eq!(judged(unsent(Status::unimplemented("no etcd"))), (Never, true));
     }
 
     #[test]

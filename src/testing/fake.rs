@@ -156,13 +156,23 @@ impl FakeEtcd {
     /// Refuses the next call of any client with this gRPC status code and message, without effect. If you call this
     /// several times, each call fails one request. To open a stream of renewals or watches is a request. The messages
     /// on an open stream are not.
+    ///
+    /// Use one of etcd's own texts, such as `etcdserver: permission denied`. Any other text could be a proxy's, so a
+    /// fenced write reports [`Error::Unknown`] for it.
     pub fn fail_next(&self, code: i32, message: impl Into<String>) {
         self.server.add_fault(Fault::Refused(Status::new(Code::from_i32(code), message)));
     }
 
     /// Loses the reply to the next call of any client, after the call took effect: the client cannot know whether it did.
     pub fn lose_next_reply(&self) {
-        self.server.add_fault(Fault::Unanswered);
+        self.server.add_fault(Fault::Unanswered(network::broken()));
+    }
+
+    /// Lets the next call take effect, and answers it as a proxy does that has lost its member. Only for the crate's own
+    /// tests: this is no part of the interface.
+    #[doc(hidden)]
+    pub fn answer_next_as_proxy(&self, code: i32, message: &str) {
+        self.server.add_fault(Fault::Unanswered(Status::new(Code::from_i32(code), message)));
     }
 
     // Faults of the server.

@@ -9,6 +9,7 @@ mod fake;
 mod grpc_proxy;
 mod logins;
 mod members;
+mod mesh;
 mod opening;
 mod secure;
 mod settings;

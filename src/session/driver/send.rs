@@ -55,6 +55,7 @@ impl Core {
         let name = request.name.as_str();
         let meaning = error.verdict();
         tracing::debug!(name, ?error, ?meaning, "a request failed");
+        let may_come_late = error.may_come_late();
         let error = self.failed(error);
         let (failure, error) = match meaning {
             Verdict::NoLease => return Failure::NoLease,
@@ -69,6 +70,9 @@ impl Core {
         };
         let place = self.report(|RunningEngine { engine, views, .. }| {
             engine.pass_turn(request);
+            if may_come_late {
+                engine.doubt(request);
+            }
             views.get(&request.place).cloned()
         });
         if let Some(place) = place.flatten().filter(|place| place.lease.id == request.config.lease) {

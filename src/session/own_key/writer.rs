@@ -132,11 +132,8 @@ impl KeyWriter {
             }
             Err(error) => error,
         };
-        let verdict = error.verdict();
-        if verdict != Verdict::Unknown {
-            self.unsure = was_unsure;
-        }
-        match verdict {
+        self.unsure = was_unsure || error.may_come_late();
+        match error.verdict() {
             Verdict::Again | Verdict::Unknown => WriteOutcome::Again,
             Verdict::Never => WriteOutcome::Failed(Unwritten::Refused(core.failed(error).with_size(value.len()))),
             Verdict::NoLease => {
@@ -262,16 +259,18 @@ impl KeyWriter {
                     core.remember_change(lease, &self.key, other.map_or(at, |other| other.mod_revision()));
                     return Ok(!self.unsure || may_fence);
                 }
-                Err(error) => match error.verdict() {
-                    Verdict::NoLease => return Ok(true),
-                    Verdict::Reauthenticate => {
-                        let _ = core.reauthenticate().await;
+                Err(error) => {
+                    self.unsure |= error.may_come_late();
+                    match error.verdict() {
+                        Verdict::NoLease => return Ok(true),
+                        Verdict::Reauthenticate => {
+                            let _ = core.reauthenticate().await;
+                        }
+                        Verdict::Never if begun.elapsed() > lease.ttl => return Err(core.failed(error)),
+                        Verdict::Exhausted | Verdict::Never => may_fence = false,
+                        Verdict::Again | Verdict::Unknown => {}
                     }
-                    Verdict::Unknown => self.unsure = true,
-                    Verdict::Never if begun.elapsed() > lease.ttl => return Err(core.failed(error)),
-                    Verdict::Exhausted | Verdict::Never => may_fence = false,
-                    Verdict::Again => {}
-                },
+                }
             }
             sleep(delays.next()).await;
         }

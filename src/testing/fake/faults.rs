@@ -26,8 +26,8 @@ pub(super) struct Network {
 pub(super) enum Fault {
     /// It is refused, without effect.
     Refused(Status),
-    /// It takes effect, and the connection breaks before the reply.
-    Unanswered,
+    /// It takes effect, and the client gets this in place of the reply.
+    Unanswered(Status),
 }
 
 impl Network {

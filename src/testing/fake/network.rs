@@ -20,6 +20,7 @@ use super::faults::{Fault, LineId, Network};
 use super::lease::{Renewal, Time};
 use super::model::Model;
 use super::server::Server;
+use crate::error::unsent;
 
 /// The time limit of a call.
 const CALL_LIMIT: Duration = Duration::from_secs(5);
@@ -50,7 +51,7 @@ fn late() -> Status {
     Status::cancelled("Timeout expired")
 }
 
-fn broken() -> Status {
+pub(super) fn broken() -> Status {
     Status::unknown("h2 protocol error: error reading a body from connection")
 }
 
@@ -62,26 +63,28 @@ impl FakeLine {
     ) -> Result<T, Status> {
         let answered = async {
             self.travel().await;
-            let is_lost = self.accept()?;
+            let instead = self.accept()?;
             let ends = self.server.network.borrow().ends;
             let reply = self.server.with(answer);
             self.travel().await;
-            if is_lost || self.server.network.borrow().ends != ends {
+            if self.server.network.borrow().ends != ends {
                 return Err(broken());
             }
-            reply
+            instead.map_or(reply, Err)
         };
         timeout(CALL_LIMIT, answered).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// A call reaches a server that runs, and meets the fault that waits for it. Returns whether the reply will be lost.
-    fn accept(&self) -> Result<bool, Status> {
+    /// A call reaches a server that runs, and meets the fault that waits for it. Returns what the client will get in
+    /// place of the reply.
+    fn accept(&self) -> Result<Option<Status>, Status> {
         if self.server.network.borrow().is_down {
-            return Err(Status::unavailable("tcp connect error"));
+            return Err(unsent(Status::unavailable("tcp connect error")));
         }
         match self.server.next_fault() {
             Some(Fault::Refused(status)) => Err(status),
-            fault => Ok(fault.is_some()),
+            Some(Fault::Unanswered(status)) => Ok(Some(status)),
+            None => Ok(None),
         }
     }
 
@@ -120,8 +123,8 @@ impl FakeLine {
         self,
         requests: Streaming<PbLeaseKeepAliveRequest>,
     ) -> Result<Replies<PbLeaseKeepAliveResponse>, Status> {
-        if self.accept()? {
-            return Err(broken());
+        if let Some(instead) = self.accept()? {
+            return Err(instead);
         }
         let (replies, stream) = unbounded_channel();
         tokio::spawn(async move {
@@ -168,8 +171,8 @@ impl FakeLine {
         self,
         mut requests: Streaming<PbWatchRequest>,
     ) -> Result<Replies<PbWatchResponse>, Status> {
-        if self.accept()? {
-            return Err(broken());
+        if let Some(instead) = self.accept()? {
+            return Err(instead);
         }
         let (replies, stream) = unbounded_channel();
         tokio::spawn(async move {

@@ -1,6 +1,5 @@
 //! etcd's gRPC methods, for the channel of a client.
 
-use std::convert::Infallible;
 use std::future::Future;
 
 use etcd_client::Channel;
@@ -10,10 +9,11 @@ use tonic::body::Body;
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
+use tower::service_fn;
 use tower::util::BoxCloneSyncService;
-use tower::{ServiceExt, service_fn};
 
 use super::network::{FakeLine, Replies};
+use crate::error::was_not_sent;
 
 type HttpRequest = http::Request<Body>;
 type HttpResponse = http::Response<Body>;
@@ -25,9 +25,16 @@ const MAX_REQUEST: usize = 3 * 512 * 1024;
 pub(super) fn channel(line: FakeLine) -> Channel {
     let service = service_fn(move |request: HttpRequest| {
         let line = line.clone();
-        async move { Ok::<_, Infallible>(serve(&line, request).await) }
+        async move {
+            let response = serve(&line, request).await;
+            match response.extensions().get::<Status>() {
+                // A refused connection is an error of the transport, not an answer.
+                Some(status) if was_not_sent(status) => Err(status.clone().into()),
+                _ => Ok(response),
+            }
+        }
     });
-    Channel::Custom(BoxCloneSyncService::new(service.map_err(|never| match never {})))
+    Channel::Custom(BoxCloneSyncService::new(service))
 }
 
 async fn serve(line: &FakeLine, request: HttpRequest) -> HttpResponse {
