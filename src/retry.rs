@@ -11,6 +11,9 @@ pub(crate) struct Delays {
     coming: ExponentialBackoff,
 }
 
+/// A stream that has lasted this long was a success, however it ends. Proxies cut streams that are idle.
+pub(crate) const LASTING: Duration = Duration::from_millis(200);
+
 /// Returns delays that double up to 1 s.
 pub(crate) fn delays() -> Delays {
     delays_up_to(Duration::from_secs(1))

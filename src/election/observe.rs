@@ -155,10 +155,15 @@ impl Observer {
         let mut afresh = false;
         let mut token = WatchToken::default();
         loop {
+            let resume = if afresh { None } else { self.state.resume() };
+            let stream = self.open(resume).await;
             let opened = Instant::now();
-            let why = self.follow(afresh).await;
+            let why = match stream {
+                Ok(stream) => self.follow(stream, resume).await,
+                Err(why) => why,
+            };
             // A compaction or a rewind shows that etcd answers again, so the back-off starts anew.
-            if opened.elapsed() > self.silence || matches!(why, Break::Compacted | Break::Rewound) {
+            if opened.elapsed() > retry::LASTING || matches!(why, Break::Compacted | Break::Rewound) {
                 delays.reset();
             }
             let why = match why {
@@ -187,13 +192,8 @@ impl Observer {
     }
 
     /// Follows one watch until it breaks.
-    async fn follow(&mut self, afresh: bool) -> Break {
-        let resume = if afresh { None } else { self.state.resume() };
+    async fn follow(&mut self, mut stream: WatchStream, resume: Option<i64>) -> Break {
         self.resumed = None;
-        let mut stream = match self.open(resume).await {
-            Ok(stream) => stream,
-            Err(why) => return why,
-        };
         let (mut heard, consumer, epoch) = (Instant::now(), self.consumer.clone(), self.epoch.clone());
         loop {
             tokio::select! {

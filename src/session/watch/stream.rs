@@ -69,7 +69,7 @@ async fn keep(core: &Arc<Core>) {
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
                 // A rewind shows that etcd answers again, so the back-off starts anew.
-                if opened.elapsed() > core.ttl || epoch.is_over() {
+                if opened.elapsed() > retry::LASTING || epoch.is_over() {
                     delays.reset();
                 }
                 sleep(delays.next()).await;
