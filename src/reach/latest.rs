@@ -1,11 +1,13 @@
 //! The latest outcome of something that can fail or hang: a look-up of a name, a read of files.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use tokio::time::timeout;
+
+use crate::sync::lock;
 
 /// How long to wait if there is an earlier outcome to fall back on.
 const WITH_EARLIER: Duration = Duration::from_secs(1);
@@ -81,6 +83,6 @@ where
     }
 
     fn state(&self) -> MutexGuard<'_, State<T, E>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }

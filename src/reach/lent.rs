@@ -1,20 +1,21 @@
 //! Bodies of requests that can be taken back.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::Frame;
 use tonic::{Status, body::Body};
 
-use super::life::Life;
+use super::health::LinkHealth;
+use crate::sync::lock;
 
 /// A body that its owner may take back until somebody has read of it.
 pub(super) struct Lent {
     kept: Kept,
     body: Option<Body>,
-    life: Arc<Life>,
+    health: Arc<LinkHealth>,
 }
 
 /// The owner's side of a [`Lent`] body.
@@ -22,16 +23,16 @@ pub(super) struct Lent {
 pub(super) struct Kept(Arc<Mutex<Option<Body>>>);
 
 impl Lent {
-    pub(super) fn new(body: Body, life: Arc<Life>) -> (Self, Kept) {
+    pub(super) fn new(body: Body, health: Arc<LinkHealth>) -> (Self, Kept) {
         let kept = Kept(Arc::new(Mutex::new(Some(body))));
-        (Self { kept: kept.clone(), body: None, life }, kept)
+        (Self { kept: kept.clone(), body: None, health }, kept)
     }
 }
 
 impl Kept {
     /// Returns the body if nobody has read of it: then etcd cannot have acted on it.
     pub(super) fn take(&self) -> Option<Body> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.0).take()
     }
 }
 
@@ -46,7 +47,7 @@ impl http_body::Body for Lent {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(cx));
         if frame.is_some() {
-            self.life.ask();
+            self.health.ask();
         }
         Poll::Ready(frame)
     }

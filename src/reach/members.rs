@@ -2,11 +2,16 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use etcd_client::MemberListResponse;
 use http::Uri;
+
+use super::link::Link;
+use super::names::Names;
+use super::proof::Marks;
+use crate::sync::lock;
 
 /// For this long, a member that failed is asked after all others.
 const AVOIDED: Duration = Duration::from_secs(30);
@@ -16,13 +21,18 @@ pub(super) struct Members {
     /// When a member failed.
     failed: Mutex<HashMap<SocketAddr, Instant>>,
     told: Mutex<Option<Told>>,
+    /// The newest lease of the session, if the client has one.
+    lease: Mutex<Option<i64>>,
 }
 
 /// What a member has told of its cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Told {
-    pub(super) cluster: u64,
-    /// Where the members say that they can be reached.
+    cluster: u64,
+    /// The ids of the members in the first list of this cluster, and in the last one.
+    first: Vec<u64>,
+    last: Vec<u64>,
+    /// Where the members say that they can be reached. Empty if a tunnel or a proxy is in between.
     pub(super) endpoints: Vec<String>,
     /// The address of the member that told this.
     by: IpAddr,
@@ -30,7 +40,7 @@ pub(super) struct Told {
 
 impl Members {
     pub(super) fn note(&self, at: SocketAddr, serves: bool) {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = lock(&self.failed);
         failed.retain(|_, when| when.elapsed() < AVOIDED);
         if serves {
             failed.remove(&at);
@@ -41,30 +51,68 @@ impl Members {
 
     /// The lowest rank is asked first. Equals are asked in a random order, so that clients spread over the members.
     pub(super) fn rank(&self, at: SocketAddr) -> (bool, u8) {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = lock(&self.failed);
         (failed.get(&at).is_some_and(|when| when.elapsed() < AVOIDED), fastrand::u8(..))
     }
 
-    /// Keeps what the member at `by`, which was reached at `endpoint`, tells of its cluster.
-    pub(super) fn learn(&self, list: &MemberListResponse, by: SocketAddr, endpoint: &Uri) {
+    /// Keeps what the member behind `link` tells of its cluster.
+    pub(super) async fn learn(&self, list: &MemberListResponse, link: &Link, names: &Names) {
         // etcd's `grpc-proxy` may answer without a cluster.
         let Some(cluster) = list.header().map(|header| header.cluster_id()).filter(|cluster| *cluster != 0) else {
             return;
         };
-        let voters = list.members().iter().filter(|member| !member.is_learner());
-        let endpoints = voters.flat_map(|member| member.client_urls());
-        // Never without TLS where the caller asked for it.
-        let endpoints = endpoints.filter(|url| url.parse().is_ok_and(|url: Uri| url.scheme() == endpoint.scheme()));
-        let told = Told { cluster, endpoints: endpoints.cloned().collect(), by: by.ip() };
-        *self.told.lock().unwrap_or_else(PoisonError::into_inner) = Some(told);
+        let mut endpoints = Vec::new();
+        if is_direct(list, link, names).await {
+            let voters = list.members().iter().filter(|member| !member.is_learner());
+            // Never without TLS where the caller asked for it.
+            let is_alike = |url: &&String| url.parse().is_ok_and(|url: Uri| url.scheme() == link.endpoint.scheme());
+            endpoints.extend(voters.flat_map(|member| member.client_urls()).filter(is_alike).cloned());
+        }
+        let last: Vec<u64> = list.members().iter().map(|member| member.id()).collect();
+        let mut told = lock(&self.told);
+        let first = match told.take() {
+            Some(earlier) if earlier.cluster == cluster => earlier.first,
+            _ => last.clone(),
+        };
+        *told = Some(Told { cluster, first, last, endpoints, by: link.at.ip() });
     }
 
     pub(super) fn told(&self) -> Option<Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.told).clone()
+    }
+
+    pub(super) fn remember_lease(&self, lease: i64) {
+        *lock(&self.lease) = Some(lease);
+    }
+
+    /// Returns what tells this store from all others, if anything does.
+    pub(super) fn marks(&self) -> Option<Marks> {
+        let Told { cluster, first, last, .. } = self.told()?;
+        let joined = last.into_iter().filter(|member| !first.contains(member)).collect();
+        Some(Marks { cluster, lease: *lock(&self.lease), joined }).filter(Marks::can_prove)
     }
 }
 
+/// Returns whether the member that has made `list` advertises the address of `link`, and no other member does. Otherwise a
+/// tunnel or a proxy is in between, and advertised addresses mean nothing from here.
+async fn is_direct(list: &MemberListResponse, link: &Link, names: &Names) -> bool {
+    let teller = list.header().map(|header| header.member_id());
+    let (own, others): (Vec<_>, Vec<_>) = list.members().iter().partition(|member| Some(member.id()) == teller);
+    for url in own.iter().flat_map(|member| member.client_urls()) {
+        let is_shared = others.iter().any(|other| other.client_urls().contains(url));
+        if !is_shared && names.leads_to(url, link.at).await {
+            return true;
+        }
+    }
+    false
+}
+
 impl Told {
+    /// Whether the client has reached a member at that member's own address.
+    pub(super) fn is_direct(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
     /// Whether an advertised address can be that of a member. Many members advertise `localhost`, the default, or
     /// `0.0.0.0`: from another machine, these lead to whatever listens there.
     pub(super) fn can_be_at(&self, address: IpAddr) -> bool {
@@ -79,7 +127,13 @@ mod tests {
 
     #[test]
     fn loopback_is_no_address_of_a_cluster_that_was_reached_elsewhere() {
-        let told = |by: &str| Told { cluster: 1, endpoints: Vec::new(), by: by.parse().unwrap() };
+        let told = |by: &str| Told {
+            cluster: 1,
+            first: Vec::new(),
+            last: Vec::new(),
+            endpoints: Vec::new(),
+            by: by.parse().unwrap(),
+        };
         for (by, address, can_be) in [
             ("10.0.0.1", "10.0.0.2", true),
             ("10.0.0.1", "127.0.0.1", false),

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::{BoxFuture, FutureExt};
 use http::Uri;
 use tokio::net::lookup_host;
 
 use super::latest::{Latest, Outcome};
+use crate::sync::lock;
 
 /// Returns all addresses of a host, with the given port.
 pub(crate) type Lookup = Arc<dyn Fn(String, u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync>;
@@ -36,9 +37,15 @@ impl Names {
         let host = endpoint.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let port = endpoint.port_u16().unwrap_or(if endpoint.scheme_str() == Some("https") { 443 } else { 80 });
         let known = {
-            let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = lock(&self.known);
             known.entry((host.clone(), port)).or_default().clone()
         };
         known.get(|| (self.lookup)(host, port)).await
+    }
+
+    /// Returns whether `url` stands for the address `at` now.
+    pub(super) async fn leads_to(&self, url: &str, at: SocketAddr) -> bool {
+        let Ok(url) = url.parse() else { return false };
+        matches!(self.resolve(&url).await, Ok(Outcome::New(found)) if found.contains(&at))
     }
 }

@@ -28,18 +28,27 @@ pub(crate) enum Options {
 /// The options, and what etcd-client made of them and the endpoints.
 pub(super) struct Valid {
     pub(super) options: ConnectOptions,
-    pub(super) endpoints: Vec<Endpoint>,
+    endpoints: Vec<Endpoint>,
 }
 
 pub(super) struct Settings {
+    /// Those that were given at first.
     endpoints: Arc<[String]>,
     options: Options,
     valid: Latest<Arc<Valid>, Error>,
 }
 
 impl Settings {
-    pub(super) fn new(endpoints: Vec<String>, options: Options) -> Self {
-        Self { endpoints: endpoints.into(), options, valid: Latest::default() }
+    pub(super) fn new(endpoints: Arc<[String]>, options: Options) -> Self {
+        Self { endpoints, options, valid: Latest::default() }
+    }
+
+    /// Returns how to connect to each of the `given` endpoints.
+    pub(super) fn endpoints(&self, given: &Arc<[String]>, valid: &Valid) -> Vec<Endpoint> {
+        if Arc::ptr_eq(given, &self.endpoints) {
+            return valid.endpoints.clone();
+        }
+        build_each(given, &valid.options)
     }
 
     /// Returns the settings of now. If these are not valid, for example because a certificate was replaced and its key
@@ -68,8 +77,27 @@ impl Settings {
     }
 }
 
+/// Gives etcd-client a channel of ours, and takes its changes of the endpoints.
+pub(super) struct OwnChannel {
+    pub(super) channel: Channel,
+    pub(super) sender: mpsc::Sender<Change<Uri, Endpoint>>,
+}
+
+impl BalancedChannelBuilder for OwnChannel {
+    type Error = Error;
+
+    fn balanced_channel(self, _: usize) -> Result<(Channel, mpsc::Sender<Change<Uri, Endpoint>>), Error> {
+        Ok((self.channel, self.sender))
+    }
+}
+
+/// Builds endpoints one by one, and leaves out those that do not fit the options.
+pub(super) fn build_each(endpoints: &[String], options: &ConnectOptions) -> Vec<Endpoint> {
+    endpoints.chunks(1).flat_map(|endpoint| build(endpoint, options).unwrap_or_default()).collect()
+}
+
 /// Returns the endpoints with the options applied.
-pub(super) fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
+fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
     let built = ask_client(endpoints, options)?;
     // etcd-client refuses `http://` if the options have TLS. It has no other way to tell.
     #[cfg(feature = "tls")]
@@ -99,17 +127,12 @@ fn with_roots(endpoint: Endpoint) -> Endpoint {
 /// Returns what etcd-client makes of the options. It alone can read them, and hands its endpoints to a builder of
 /// channels.
 fn ask_client(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
-    struct Catch(mpsc::Sender<Change<Uri, Endpoint>>);
-    impl BalancedChannelBuilder for Catch {
-        type Error = Error;
-        fn balanced_channel(self, _: usize) -> Result<(Channel, mpsc::Sender<Change<Uri, Endpoint>>), Error> {
-            let nowhere = service_fn(|_| async { Err::<Response<Body>, BoxError>("nowhere".into()) });
-            Ok((Channel::Custom(BoxCloneSyncService::new(nowhere)), self.0))
-        }
-    }
+    let nowhere = service_fn(|_| async { Err::<Response<Body>, BoxError>("nowhere".into()) });
+    let channel = Channel::Custom(BoxCloneSyncService::new(nowhere));
     let (sender, mut made) = mpsc::channel(endpoints.len().max(1));
     // With a user, this ends in an error, because nobody answers the login.
-    let connected = Client::connect_with_balanced_channel(endpoints, Some(options.clone()), Catch(sender));
+    let connected =
+        Client::connect_with_balanced_channel(endpoints, Some(options.clone()), OwnChannel { channel, sender });
     let connected = connected.now_or_never();
     let mut found = Vec::new();
     while let Ok(Change::Insert(_, endpoint)) = made.try_recv() {

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::link::Link;
 use super::names::Lookup;
-use super::search::Way;
+use super::search::Route;
 use super::{Options, Reach};
 use crate::clock::Moment;
 use crate::testing::Etcd;
@@ -27,7 +27,7 @@ fn addresses(etcd: &Etcd) -> Vec<SocketAddr> {
 
 async fn connect(endpoints: &[&str], lookup: Lookup) -> (Reach, Client) {
     let endpoints = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
-    let reach = Reach::of(Way::new(endpoints, Options::Fixed(connect_options().into()), lookup));
+    let reach = Reach::of(Route::new(endpoints, Options::Fixed(connect_options().into()), lookup));
     let client = reach.client(connect_options()).await.expect("without a user, nothing is sent");
     (reach, client)
 }
@@ -45,7 +45,7 @@ async fn put(client: &Client) {
 }
 
 fn link(reach: &Reach) -> Link {
-    let current = reach.current.lock().unwrap().clone().expect("a request was sent");
+    let current = reach.current.lock().unwrap().as_ref().expect("a request was sent").outcome.clone();
     let Some(Ok(current)) = current.now_or_never() else { panic!("no member answered") };
     current.link
 }
@@ -101,14 +101,14 @@ async fn names_without_an_address_harm_nothing() {
     let before = hanging.load(SeqCst);
     for _ in 0..5 {
         client.kv_client().put("key", "", None).await.unwrap();
-        link(&reach).life.end();
+        link(&reach).health.end();
     }
     assert_eq!(hanging.load(SeqCst), before + 1);
 }
 
 /// The name server fails together with a member.
 #[tokio::test]
-async fn earlier_addresses_are_used_while_a_name_cannot_be_resolved() {
+async fn earlier_addresses_are_used_with_proof_while_a_name_cannot_be_resolved() {
     let etcd = Etcd::start().await.unwrap();
     let (found, fails) = (addresses(&etcd), Arc::new(AtomicBool::new(false)));
     let lookup: Lookup = Arc::new({
@@ -121,12 +121,18 @@ async fn earlier_addresses_are_used_while_a_name_cannot_be_resolved() {
     let (reach, client) = connect(&["etcd.example:2379"], lookup).await;
     put(&client).await;
     let begun = Instant::now();
-    while reach.way.members.told().is_none() {
+    while reach.route.members.told().is_none() {
         assert!(begun.elapsed() < LIMIT, "the members are not known");
         sleep(Duration::from_millis(10)).await;
     }
     fails.store(true, SeqCst);
-    link(&reach).life.end();
+    link(&reach).health.end();
+    assert!(client.kv_client().get("key", None).await.is_err(), "nothing proves that the store is the same");
+    fails.store(false, SeqCst);
+    put(&client).await;
+    reach.remember_lease(client.lease_client().grant(120, None).await.unwrap().id());
+    fails.store(true, SeqCst);
+    link(&reach).health.end();
     put(&client).await;
 }
 

@@ -1,12 +1,13 @@
 //! Warns that etcd cannot be reached: where, why, and what follows. The command prints the events of this module.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::{Error, code, has_hint};
+use crate::sync::lock;
 
 /// How long a session may take to open before it says why.
 const QUIET: Duration = Duration::from_secs(1);
@@ -44,12 +45,12 @@ pub(crate) struct RenewalFailure(Mutex<Option<String>>);
 
 impl RenewalFailure {
     pub(crate) fn set(&self, reason: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *lock(&self.0) = reason;
     }
 
     /// Warns that the lease is in jeopardy, with the time that is `left` until its deadline.
     pub(crate) fn warn(&self, endpoints: &str, left: Duration) {
-        let reason = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reason = lock(&self.0).clone();
         let reason = at(endpoints, reason.as_deref().unwrap_or("no answer, or this process was paused"));
         tracing::warn!(
             "renewals are failing: {reason}; unless one succeeds, all locks and leaderships are lost in {left:.1?}"

@@ -212,6 +212,9 @@ impl Renewer {
                 return Err(error);
             }
         }
+        for reach in [&self.requests.reach, &core.requests.reach].into_iter().flatten() {
+            reach.remember_lease(id);
+        }
         if lease.ttl > core.ttl {
             tracing::info!(asked = ?core.ttl, granted = ?lease.ttl, "etcd raised the TTL to its minimum");
         }

@@ -11,6 +11,7 @@ mod logins;
 mod members;
 mod mesh;
 mod opening;
+mod proxies;
 mod secure;
 mod settings;
 mod testing;

@@ -1,12 +1,15 @@
-//! Clusters whose members change: they move to new addresses one by one, and new ones begin as learners.
+//! The addresses that a client uses. It follows a cluster that moves member by member. It never goes to another store,
+//! or round a tunnel.
 
 use std::process::{Child, Command, Stdio};
 
 use crate::common::port::Port;
-use crate::common::{TestResult, get, soon, tools, until};
+use crate::common::proxy::{self, Link, Mode};
+use crate::common::{LONG, TestResult, get, soon, tools, until};
 use tempfile::TempDir;
 use tenure::etcd_client::{Client, ConnectOptions, MemberAddOptions};
-use tenure::{Session, SessionBuilder};
+use tenure::{Session, SessionBuilder, connect_client};
+use tokio_util::task::AbortOnDropHandle;
 
 /// A server of its own, which becomes a member.
 struct Member {
@@ -36,7 +39,12 @@ impl Drop for Member {
 impl Member {
     /// The only member of a new cluster.
     async fn first() -> TestResult<Self> {
-        Self::spawn(Port::reserve()?, &[], "new")?.listens().await
+        Self::spawn(Port::reserve()?, &[], &[])?.listens().await
+    }
+
+    /// The same, with these flags in place of the usual ones.
+    async fn first_with(flags: &[&str]) -> TestResult<Self> {
+        Self::spawn(Port::reserve()?, &[], flags)?.listens().await
     }
 
     /// Another member of the cluster to which `client` belongs.
@@ -48,10 +56,10 @@ impl Member {
             client.clone().member_add([peer.as_str()], Some(options.clone())).await.is_ok()
         })
         .await;
-        Self::spawn(port, others, "existing")?.listens().await
+        Self::spawn(port, others, &["--initial-cluster-state=existing"])?.listens().await
     }
 
-    fn spawn(for_peers: Port, others: &[&Self], state: &str) -> TestResult<Self> {
+    fn spawn(for_peers: Port, others: &[&Self], flags: &[&str]) -> TestResult<Self> {
         let (dir, for_clients) = (tempfile::tempdir()?, Port::reserve()?);
         let (address, peer) = (for_clients.address.to_string(), &*format!("http://{}", for_peers.address));
         let cluster: Vec<_> = others.iter().map(|other| &*other.peer).chain([peer]).map(entry).collect();
@@ -65,7 +73,7 @@ impl Member {
             &cluster.join(","),
         ]);
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer]);
-        command.args(["--initial-advertise-peer-urls", peer, "--initial-cluster-state", state]);
+        command.args(["--initial-advertise-peer-urls", peer]).args(flags);
         let etcd = command.args(tools::QUICK).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir, _ports: [for_clients, for_peers] })
     }
@@ -85,13 +93,23 @@ impl Member {
         Ok(Client::connect([&self.address], Some(options)).await?)
     }
 
-    /// Whether somebody has asked this member for the members of the cluster.
-    async fn has_told(&self) -> bool {
-        let metrics = get(&self.address, "/metrics").await.unwrap_or_default();
-        metrics.lines().any(|line| {
-            let told = line.starts_with("grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"MemberList\"");
-            told && !line.ends_with(" 0")
-        })
+    /// Waits until this member has told the members of its cluster so often.
+    async fn has_told(&self, times: u32) {
+        let told = async || {
+            let metrics = get(&self.address, "/metrics").await.ok()?;
+            let series = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"MemberList\"";
+            metrics.lines().find(|line| line.starts_with(series))?.rsplit(' ').next()?.parse::<u32>().ok()
+        };
+        until("the client knows the members", async || told().await >= Some(times)).await;
+    }
+
+    /// Removes this member from the cluster to which `client` belongs.
+    async fn leave(self, client: &Client) -> TestResult {
+        let members = client.clone().member_list().await?;
+        let is_this = |member: &&etcd_client::Member| member.peer_urls() == [self.peer.clone()];
+        let id = members.members().iter().find(is_this).ok_or("it is a member")?.id();
+        until("the member is removed", async || client.clone().member_remove(id).await.is_ok()).await;
+        Ok(())
     }
 }
 
@@ -113,14 +131,8 @@ async fn moves(authentication: Authentication) -> TestResult {
     };
     let session = SessionBuilder::connect_with(&first.address, options.clone()).open().await?;
     let guard = session.mutex("name").lock().await?;
-    until("the session knows the members", async || first.has_told().await).await;
-
-    let mut client = second.client(options).await?;
-    let members = client.member_list().await?;
-    let is_first = |member: &&etcd_client::Member| member.peer_urls() == [first.peer.clone()];
-    let id = members.members().iter().find(is_first).ok_or("it is a member")?.id();
-    until("the member is removed", async || client.clone().member_remove(id).await.is_ok()).await;
-    drop(first);
+    first.has_told(1).await;
+    first.leave(&second.client(options).await?).await?;
 
     soon("another lock", session.mutex("other").lock()).await?.unlock().await?;
     assert!(guard.is_valid());
@@ -158,4 +170,113 @@ async fn a_learner_among_the_endpoints_fails_nothing() -> TestResult {
         session.close().await?;
     }
     Ok(())
+}
+
+/// A client without a session has no lease. Its proof is the member that has joined while it was connected.
+#[tokio::test]
+async fn a_client_without_a_session_follows_a_cluster_that_moves() -> TestResult {
+    let first = Member::first().await?;
+    let client = connect_client(&first.address, || Ok(tenure::connect_options())).await?;
+    until("it serves", async || client.clone().put("key", "", None).await.is_ok()).await;
+    first.has_told(1).await;
+    let second = Member::join(&mut client.clone(), &[&first], MemberAddOptions::new()).await?;
+    let operator = second.client(tenure::connect_options()).await?;
+    until("both members are there", async || operator.clone().put("key", "", None).await.is_ok()).await;
+    // After a change of its endpoints the client connects anew, and so it asks for the members before a minute is over.
+    let nobody = Port::reserve()?;
+    client.add_endpoint(nobody.address.to_string()).await?;
+    client.clone().get("key", None).await?;
+    first.has_told(2).await;
+    first.leave(&operator).await?;
+    until("the client has followed", async || client.clone().get("key", None).await.is_ok()).await;
+    Ok(())
+}
+
+/// Which addresses the etcd behind a tunnel advertises.
+#[derive(Clone, Copy)]
+enum Advertised {
+    /// Its own, which the client could reach.
+    Itself,
+    /// That of another etcd on the client's machine, as `localhost:2379` is.
+    Twin,
+    /// That of the tunnel, too. So nothing shows that there is a tunnel.
+    TunnelAndTwin,
+}
+
+/// Two stores have the same ids of cluster and member, as all with etcd's default settings do.
+async fn stays_behind_a_broken_tunnel(advertised: Advertised) -> TestResult {
+    let peer = Port::reserve()?;
+    let peer = format!("http://{}", peer.address);
+    let alike =
+        ["--name=default", "--initial-advertise-peer-urls", &peer, &format!("--initial-cluster=default={peer}")];
+    let twin = Member::first_with(&alike).await?;
+    let (listener, tunnel) = proxy::listen()?;
+    let flag = match advertised {
+        Advertised::Itself => None,
+        Advertised::Twin => Some(format!("--advertise-client-urls=http://{}", twin.address)),
+        Advertised::TunnelAndTwin => Some(format!("--advertise-client-urls=http://{tunnel},http://{}", twin.address)),
+    };
+    let far = Member::first_with(&[&alike[..], flag.as_deref().as_slice()].concat()).await?;
+    let link = Link::new();
+    let over = link.clone();
+    let forwarding = proxy::serve(listener, far.address.parse()?, move |_| std::future::ready(over.clone()));
+    let _forwarding = AbortOnDropHandle::new(tokio::spawn(forwarding));
+    for member in [&far, &twin] {
+        let client = member.client(tenure::connect_options()).await?;
+        until("it serves", async || client.clone().get("key", None).await.is_ok()).await;
+    }
+
+    let session = SessionBuilder::connect(tunnel.to_string()).ttl(LONG).open().await?;
+    let mut viewer = connect_client(tunnel.to_string(), || Ok(tenure::connect_options())).await?;
+    viewer.get("key", None).await?;
+    far.has_told(2).await;
+    // These replies arrive after the lists.
+    session.client().get("key", None).await?;
+    viewer.get("key", None).await?;
+
+    link.set(Mode::Cut);
+    until("the tunnel is broken", async || get(&tunnel.to_string(), "/version").await.unwrap_or_default().is_empty())
+        .await;
+    for mut client in [session.client(), viewer] {
+        for _ in 0..5 {
+            let answer = client.get("key", None).await;
+            assert!(answer.is_err(), "{answer:?}");
+        }
+    }
+    link.set(Mode::Pass);
+    soon("a lock", session.mutex("name").lock()).await?.unlock().await?;
+    Ok(session.close().await?)
+}
+
+#[tokio::test]
+async fn a_broken_tunnel_does_not_lead_to_another_etcd() -> TestResult {
+    stays_behind_a_broken_tunnel(Advertised::Twin).await
+}
+
+#[tokio::test]
+async fn the_ids_of_cluster_and_member_prove_nothing() -> TestResult {
+    stays_behind_a_broken_tunnel(Advertised::TunnelAndTwin).await
+}
+
+#[tokio::test]
+async fn a_client_does_not_go_round_its_tunnel() -> TestResult {
+    stays_behind_a_broken_tunnel(Advertised::Itself).await
+}
+
+/// Two stores tell the endpoints apart.
+#[tokio::test]
+async fn endpoints_are_added_and_removed_through_the_client() -> TestResult {
+    let (first, second) = (Member::first().await?, Member::first().await?);
+    for member in [&first, &second] {
+        let client = member.client(tenure::connect_options()).await?;
+        until("it serves", async || client.clone().put("address", &*member.address, None).await.is_ok()).await;
+    }
+    let session = Session::connect(&first.address).await?;
+    let mut client = session.client();
+    for (from, to) in [(&first, &second), (&second, &first)] {
+        client.add_endpoint(&to.address).await?;
+        client.remove_endpoint(format!("http://{}", from.address)).await?;
+        assert_eq!(client.get("address", None).await?.kvs()[0].value_str()?, to.address);
+    }
+    Ok(session.close().await?)
 }

@@ -8,14 +8,14 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::life::Life;
+use super::health::LinkHealth;
 
 /// Keeps what is written until the flush, and before that lets the other tasks of the runtime run once: they add their
 /// requests. gRPC writes a request in three parts, each of which would be a packet of its own.
-pub(super) struct Together {
+pub(super) struct BatchedSocket {
     io: BufWriter<TcpStream>,
     flush: Flush,
-    life: Arc<Life>,
+    health: Arc<LinkHealth>,
 }
 
 enum Flush {
@@ -25,25 +25,25 @@ enum Flush {
     Passes,
 }
 
-impl Together {
-    pub(super) fn new(io: TcpStream, life: Arc<Life>) -> Self {
-        Self { io: BufWriter::new(io), flush: Flush::Waits, life }
+impl BatchedSocket {
+    pub(super) fn new(io: TcpStream, health: Arc<LinkHealth>) -> Self {
+        Self { io: BufWriter::new(io), flush: Flush::Waits, health }
     }
 }
 
-impl Drop for Together {
+impl Drop for BatchedSocket {
     fn drop(&mut self) {
-        self.life.end();
+        self.health.end();
     }
 }
 
-impl AsyncRead for Together {
+impl AsyncRead for BatchedSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Together {
+impl AsyncWrite for BatchedSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, data)
     }

@@ -18,7 +18,7 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// What is known of a connection from the messages that passed.
 #[derive(Debug, Default)]
-pub(super) struct Life {
+pub(super) struct LinkHealth {
     /// The connection is closed, or its member cannot serve.
     over: AtomicBool,
     /// The member has lost its leader.
@@ -29,7 +29,7 @@ pub(super) struct Life {
     slowest: AtomicU64,
 }
 
-impl Life {
+impl LinkHealth {
     /// Notes that a message leaves.
     pub(super) fn ask(&self) {
         let _ = self.asked.compare_exchange(0, now(), Relaxed, Relaxed);
@@ -47,9 +47,9 @@ impl Life {
 
     /// Counts each message of a response as an answer.
     pub(super) fn listen(self: &Arc<Self>, body: Body) -> Body {
-        let life = self.clone();
+        let health = self.clone();
         Body::new(body.map_frame(move |frame| {
-            life.hear();
+            health.hear();
             frame
         }))
     }

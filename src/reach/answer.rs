@@ -1,0 +1,73 @@
+//! What an answer says about the way that it came by. Only an answer of etcd shows that a member serves there.
+
+use std::error::Error as _;
+
+use http::{Response, StatusCode, header::CONTENT_TYPE};
+use tonic::{Code, Status, body::Body};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// etcd does what it is asked, or has a reason not to that any member has.
+    Serves,
+    /// The member has no leader at the moment.
+    Leaderless,
+    /// The member is a learner, or a proxy cannot reach it.
+    Refuses,
+    /// The status is neither etcd's nor the client's, and says nothing about the member.
+    Foreign,
+    /// The status is the client's own: the connection broke, or nobody answered.
+    Broken,
+}
+
+impl Answer {
+    pub(super) fn of(status: &Status) -> Self {
+        if status.source().is_some() {
+            return Self::Broken;
+        }
+        match (is_of_etcd(status), status.code()) {
+            // `UNAVAILABLE` before etcd 3.6, `FAILED_PRECONDITION` since.
+            (true, _) if status.message() == "etcdserver: rpc not supported for learner" => Self::Refuses,
+            (true, Code::Unavailable) => Self::Leaderless,
+            (true, _) => Self::Serves,
+            (false, Code::Unavailable) => Self::Refuses,
+            (false, _) => Self::Foreign,
+        }
+    }
+}
+
+fn is_of_etcd(status: &Status) -> bool {
+    status.message().starts_with("etcdserver: ")
+}
+
+/// Puts what a proxy or a web server answers into a status that says so, and that etcd-client takes for nothing else.
+pub(super) fn translate(response: Response<Body>) -> Response<Body> {
+    let status = match Status::from_header_map(response.headers()) {
+        Some(status) if is_of_etcd(&status) => return response,
+        Some(status) if status.code() == Code::Unavailable => no_member(status.message()),
+        // etcd-client would log in and repeat the request, which the proxy may have passed on.
+        Some(status) if status.code() == Code::Unauthenticated => Status::permission_denied(status.message()),
+        Some(_) => return response,
+        None if is_grpc(&response) => return response,
+        None => of_page(response.status()),
+    };
+    status.into_http()
+}
+
+fn is_grpc(response: &Response<Body>) -> bool {
+    let content = response.headers().get(CONTENT_TYPE);
+    response.status() == StatusCode::OK && content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+fn of_page(status: StatusCode) -> Status {
+    let said = format!("HTTP status {status}");
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Status::permission_denied(said),
+        _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => no_member(&said),
+        // In tonic's words, for which the error gets a hint.
+        _ => Status::unimplemented(format!("grpc-status header missing, mapped from {said}")),
+    }
+}
+
+fn no_member(said: &str) -> Status {
+    Status::unavailable(format!("the proxy cannot reach etcd ({said})"))
+}

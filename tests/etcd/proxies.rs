@@ -1,0 +1,212 @@
+//! Behind real nginx and HAProxy, work goes on.
+
+use std::time::Duration;
+
+use crate::common::mesh::{ENVOY, Fate, Mesh};
+use crate::common::port::Port;
+use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
+use crate::common::web_proxy::{LISTEN, WebProxy};
+use crate::common::{LONG, TestResult, World, equals, soon, until};
+use futures_util::future::try_join_all;
+use tenure::etcd_client::{Txn, TxnOp};
+use tenure::testing::{Etcd, FakeEtcd};
+use tenure::{Session, SessionBuilder};
+use tokio::time::{Instant, sleep};
+use tokio_stream::StreamExt as _;
+
+async fn open(endpoints: &[String]) -> tenure::Result<Session> {
+    SessionBuilder::connect(endpoints).ttl(LONG).open().await
+}
+
+async fn locks(session: &Session, name: &str) -> tenure::Result<()> {
+    soon("a lock", session.mutex(name).lock()).await?.unlock().await
+}
+
+async fn follower(etcd: &Etcd) -> TestResult<usize> {
+    Ok((etcd.leader().await? + 1) % 3)
+}
+
+/// Each session chooses one of the three proxies at random. Of 12, hardly ever none chooses that of the dead member.
+async fn survives_a_member(program: Program) -> TestResult {
+    if program.is_missing() {
+        return Ok(());
+    }
+    let etcd = Etcd::cluster(3).await?;
+    let proxies = try_join_all(etcd.endpoints().iter().map(|member| program.before(member))).await?;
+    let endpoints: Vec<_> = proxies.iter().map(|proxy| proxy.endpoint.clone()).collect();
+    let mut holders = Vec::new();
+    for number in 0..12 {
+        let session = open(&endpoints).await?;
+        holders.push((session.mutex(format!("held-{number}")).lock().await?, session));
+    }
+    etcd.kill(follower(&etcd).await?)?;
+    for (guard, session) in holders {
+        guard.verify().await?;
+        locks(&session, "name").await?;
+        session.close().await?;
+        let newcomer = open(&endpoints).await?;
+        locks(&newcomer, "name").await?;
+        newcomer.close().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_member_dies_behind_nginx() -> TestResult {
+    survives_a_member(Nginx).await
+}
+
+#[tokio::test]
+async fn a_member_dies_behind_haproxy() -> TestResult {
+    survives_a_member(Haproxy).await
+}
+
+#[tokio::test]
+async fn a_proxy_without_a_member_is_named() -> TestResult {
+    if Nginx.is_missing() || Haproxy.is_missing() {
+        return Ok(());
+    }
+    let nobody = Port::reserve()?;
+    let member = nobody.address.to_string();
+    let nginx = Nginx.before(&member).await?;
+    let haproxy = Haproxy.before(&member).await?;
+    let mesh = Mesh::start(&member).await?;
+    mesh.follow(|_| Some((ENVOY, Fate::Dropped)));
+    let said = async |endpoint: &str| {
+        let said = Session::connect(endpoint).await.expect_err("no etcd is there").to_string();
+        assert!(said.starts_with(&format!("etcd at {endpoint}: the proxy cannot reach etcd (")), "{said}");
+    };
+    tokio::join!(said(&nginx.endpoint), said(&haproxy.endpoint), said(&mesh.endpoint));
+    Ok(())
+}
+
+/// The balancer gives two of three connections to the member that hangs.
+#[tokio::test]
+async fn a_balanced_address_is_dialled_again_while_it_is_silent() -> TestResult {
+    if Haproxy.is_missing() {
+        return Ok(());
+    }
+    let etcd = Etcd::cluster(3).await?;
+    let hangs = follower(&etcd).await?;
+    let (silent, serving) = (&etcd.endpoints()[hangs], &etcd.endpoints()[(hangs + 1) % 3]);
+    let balancer = Haproxy
+        .start(&format!(
+            "listen etcd\n mode tcp\n bind {LISTEN}\n balance roundrobin\n timeout connect 1s\n timeout client 1m\n \
+             timeout server 1m\n server a {silent}\n server b {silent}\n server c {serving}\n"
+        ))
+        .await?;
+    etcd.pause(hangs)?;
+    for _ in 0..3 {
+        let session = Session::connect(&balancer.endpoint).await?;
+        locks(&session, "name").await?;
+        session.close().await?;
+    }
+    Ok(())
+}
+
+async fn nginx_with(setting: &str, member: &str) -> TestResult<WebProxy> {
+    let server = format!("server {{ listen {LISTEN} http2; {setting}; location / {{ grpc_pass grpc://{member}; }} }}");
+    Ok(Nginx.start(&server).await?)
+}
+
+/// nginx ends a connection with GOAWAY after so many requests, and does not process the later ones.
+#[tokio::test]
+async fn writes_that_http2_has_refused_are_sent_again() -> TestResult {
+    if Nginx.is_missing() {
+        return Ok(());
+    }
+    const WRITES: i64 = 40;
+    let etcd = Etcd::start().await?;
+    let nginx = nginx_with("keepalive_requests 25", &etcd.endpoints()[0]).await?;
+    let session = open(std::slice::from_ref(&nginx.endpoint)).await?;
+    let guard = session.mutex("name").lock().await?;
+    let write = async |writer: usize| -> TestResult {
+        let key = format!("data/{writer}");
+        for _ in 0..WRITES {
+            guard.txn(Txn::new().and_then([TxnOp::put(&*key, "", None)])).await?;
+        }
+        assert_eq!(etcd.client().await?.get(key, None).await?.kvs()[0].version(), WRITES);
+        Ok(())
+    };
+    try_join_all((0..8).map(write)).await?;
+    Ok(session.close().await?)
+}
+
+/// If the pauses grew, each would last a second or more from the eighth on. The quickest of several rounds counts, because
+/// the machine may be busy.
+#[tokio::test]
+async fn a_stream_that_nginx_cuts_while_it_is_idle_is_opened_again_at_once() -> TestResult {
+    if Nginx.is_missing() {
+        return Ok(());
+    }
+    let world = World::on(Etcd::start().await?).await?;
+    let nginx = nginx_with("grpc_read_timeout 300ms", &world.etcd.endpoints()[0]).await?;
+    let session = open(std::slice::from_ref(&nginx.endpoint)).await?;
+    let streams = async || world.metric("grpc_server_started_total", "grpc_method=\"Watch\"").await;
+    until("the stream was cut often", async || streams().await >= 9.0).await;
+    let is_quick = async || {
+        let begun = Instant::now();
+        let before = streams().await;
+        until("two more streams", async || streams().await >= before + 2.0).await;
+        begun.elapsed() < Duration::from_secs(1)
+    };
+    until("a stream follows another without a pause", is_quick).await;
+    Ok(session.close().await?)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_whose_streams_are_cut_again_and_again_stays_quick() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(LONG).await?;
+    let mut observations = session.election("name").observe().await?;
+    observations.next().await.ok_or("nobody leads")??;
+    let watches = etcd.watches();
+    for _ in 0..20 {
+        sleep(Duration::from_secs(1)).await;
+        etcd.kill();
+        etcd.restart();
+        sleep(Duration::from_millis(50)).await;
+        assert_eq!(etcd.watches(), watches);
+    }
+    Ok(session.close().await?)
+}
+
+/// Runs the configuration of the guide, with the addresses of a real cluster.
+async fn follows_the_guide(program: Program) -> TestResult {
+    if program.is_missing() {
+        return Ok(());
+    }
+    let world = World::on(Etcd::cluster(3).await?).await?;
+    let page = include_str!("../../src/guide/connecting.md");
+    let (_, block) = page.split_once(&format!("```{}\n", program.name())).ok_or("the guide has a configuration")?;
+    let mut configuration = block.split("```").next().unwrap_or_default().to_owned();
+    for (number, member) in (1..).zip(world.etcd.endpoints()) {
+        configuration = configuration.replace(&format!("10.0.0.{number}:2379"), &member);
+    }
+    assert!(!configuration.contains("10.0.0."), "{configuration}");
+    let proxy = program.start(&configuration).await?;
+    let endpoints = [proxy.endpoint.clone()];
+    let holder = open(&endpoints).await?;
+    let waiter = open(&endpoints).await?;
+    let guard = holder.mutex("name").lock().await?;
+    let mut ticket = waiter.mutex("name").enqueue().await?;
+
+    world.etcd.kill((world.etcd.leader().await? + 1) % 3)?;
+    guard.verify().await?;
+    guard.unlock().await?;
+    soon("the hand-off", ticket.granted()).await?.unlock().await?;
+    holder.close().await?;
+    waiter.close().await?;
+    equals("keys", Vec::new(), async || world.keys("").await).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_guides_configuration_of_nginx_works() -> TestResult {
+    follows_the_guide(Nginx).await
+}
+
+#[tokio::test]
+async fn the_guides_configuration_of_haproxy_works() -> TestResult {
+    follows_the_guide(Haproxy).await
+}
