@@ -8,6 +8,7 @@
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`batch`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
+//! | [`linger`] | What becomes of a read whose caller gives up? |
 //! | [`history`] | What proves that etcd's history was rewound? |
 
 mod batch;
@@ -15,6 +16,7 @@ pub(crate) mod connect;
 pub(crate) mod endpoints;
 pub(crate) mod history;
 pub(crate) mod kv;
+mod linger;
 pub(crate) mod requests;
 pub(crate) mod watch_token;
 

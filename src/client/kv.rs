@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use tokio::sync::watch as channel;
+use tokio::time::Instant;
 
 use super::history::History;
+use super::linger::linger;
 use crate::name::Revision;
 use etcd_client::{
     DeleteOptions, DeleteResponse, Error, GetOptions, GetResponse, KvClient, PutOptions, PutResponse, ResponseHeader,
@@ -16,11 +18,19 @@ use etcd_client::{
 pub(crate) struct Kv {
     client: KvClient,
     history: Arc<channel::Sender<History>>,
+    /// Until when a request goes on if its future is dropped.
+    lingers: Option<Instant>,
 }
 
 impl Kv {
     pub(crate) fn new(client: KvClient) -> Self {
-        Self { client, history: Arc::new(channel::Sender::new(History::default())) }
+        Self { client, history: Arc::new(channel::Sender::new(History::default())), lingers: None }
+    }
+
+    /// Returns a client for reads, which go on `until` then if their futures are dropped. A write that its caller has
+    /// given up should not be sent any more.
+    pub(super) fn lingering(&self, until: Instant) -> Self {
+        Self { lingers: Some(until), ..self.clone() }
     }
 
     pub(crate) async fn get(
@@ -30,9 +40,9 @@ impl Kv {
     ) -> Result<GetResponse, Error> {
         let key = key.into();
         let sent = self.known();
-        let mut reply = self.client.get(key.clone(), options.clone()).await?;
+        let mut reply = self.send_get(key.clone(), options.clone()).await?;
         if sent.may_be_older(reply.header()) {
-            reply = self.client.get(key, options).await?;
+            reply = self.send_get(key, options).await?;
         }
         self.hear(&sent, reply.header());
         Ok(reply)
@@ -63,13 +73,25 @@ impl Kv {
 
     pub(crate) async fn txn(&mut self, txn: Txn) -> Result<TxnResponse, Error> {
         let sent = self.known();
-        let mut reply = self.client.txn(txn.clone()).await?;
+        let mut reply = self.send_txn(txn.clone()).await?;
         let is_read = |op: &TxnOpResponse| matches!(op, TxnOpResponse::Get(_));
         if sent.may_be_older(reply.header()) && reply.op_responses().iter().all(is_read) {
-            reply = self.client.txn(txn).await?;
+            reply = self.send_txn(txn).await?;
         }
         self.hear(&sent, reply.header());
         Ok(reply)
+    }
+
+    async fn send_get(&mut self, key: Vec<u8>, options: Option<GetOptions>) -> Result<GetResponse, Error> {
+        let Some(until) = self.lingers else { return self.client.get(key, options).await };
+        let mut client = self.client.clone();
+        linger(until, async move { client.get(key, options).await }).await
+    }
+
+    async fn send_txn(&mut self, txn: Txn) -> Result<TxnResponse, Error> {
+        let Some(until) = self.lingers else { return self.client.txn(txn).await };
+        let mut client = self.client.clone();
+        linger(until, async move { client.txn(txn).await }).await
     }
 
     /// Returns the present epoch.

@@ -197,7 +197,8 @@ impl Requests {
         let mut delays = retry::delays();
         let mut answers = FuturesUnordered::new();
         loop {
-            answers.push(self.call(read(self.kv.clone())));
+            let kv = self.kv.lingering(Instant::now() + self.call_limit);
+            answers.push(self.call(read(kv)));
             // Twice as long each time, in case the whole cluster is slow.
             let patience = self.call_limit / 10 * (1 << (answers.len() - 1));
             let Ok(Some(answer)) = timeout(patience, answers.next()).await else { continue };

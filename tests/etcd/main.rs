@@ -5,6 +5,7 @@ mod common;
 
 mod certificates;
 mod conformance;
+mod dropped;
 mod fake;
 mod grpc_proxy;
 mod logins;
