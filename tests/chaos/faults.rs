@@ -52,9 +52,10 @@ pub(crate) enum Fault {
     RestartCluster,
     HangGateway,
     LoadProxy,
+    ProxyAnswers,
 }
 
-const ALL: [Fault; 30] = [
+const ALL: [Fault; 31] = [
     Fault::KillMember,
     Fault::KillLeader,
     Fault::StopMemberBriefly,
@@ -85,6 +86,7 @@ const ALL: [Fault; 30] = [
     Fault::RestartCluster,
     Fault::HangGateway,
     Fault::LoadProxy,
+    Fault::ProxyAnswers,
 ];
 
 /// The names of the workers' locks and of their elections.
@@ -204,6 +206,7 @@ impl Injector {
             Fault::RestartCluster => self.restart(fault, &[0, 1, 2]).await,
             Fault::HangGateway => self.hang_gateway(rng).await,
             Fault::LoadProxy => self.load_proxy().await,
+            Fault::ProxyAnswers => self.proxy_answers(rng, long).await,
         }
     }
 

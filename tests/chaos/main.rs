@@ -4,7 +4,8 @@
 //! hand-overs, requests to release and observers. The commands `tenure` and `etcdctl` take part.
 //! The cluster has three members. Members, workers
 //! and their connections are killed, paused, cut and slowed down, and the database is full for a while. One worker
-//! reaches the cluster through etcd's own `grpc-proxy`, and another one through its `gateway`. All events are
+//! reaches the cluster through etcd's own `grpc-proxy`, another one through its `gateway`, and a third through proxies
+//! that sometimes answer by themselves. All events are
 //! recorded in one history, and a checker reads it afterwards. It also demands that every kind of request has
 //! succeeded now and then, since a kind that always fails breaks no other promise.
 //!
@@ -33,6 +34,8 @@ mod held;
 mod history;
 mod leaders;
 mod locks;
+#[path = "../common/mesh.rs"]
+mod mesh;
 #[cfg(not(older))]
 mod numbers;
 #[path = "../../src/testing/port.rs"]

@@ -13,6 +13,7 @@ use tenure::testing::Etcd;
 use crate::gateway::Gateway;
 use crate::grpc_proxy::GrpcProxy;
 use crate::history::{DIRECTOR, Event, Process, What, now};
+use crate::mesh::Mesh;
 use crate::proxy::{self, Link};
 use crate::worker::{Config, VARIABLE};
 
@@ -29,6 +30,9 @@ pub(crate) const PROXIED: usize = SLOTS - 1;
 /// The slot whose workers reach it through etcd's own `gateway`.
 pub(crate) const GATED: usize = SLOTS - 2;
 
+/// The slot whose workers reach each member through a proxy that can answer by itself.
+pub(crate) const MESHED: usize = SLOTS - 3;
+
 pub(crate) struct Stage {
     pub(crate) etcd: Arc<Etcd>,
     pub(crate) ttl: Duration,
@@ -39,6 +43,8 @@ pub(crate) struct Stage {
     endpoints: Vec<Vec<String>>,
     proxy: tokio::sync::Mutex<GrpcProxy>,
     pub(crate) gateway: Gateway,
+    /// One for each member.
+    pub(crate) meshes: Vec<Mesh>,
     workers: Mutex<Vec<Worker>>,
     history: Arc<Mutex<Vec<Event>>>,
     readers: Mutex<Vec<JoinHandle<()>>>,
@@ -61,17 +67,22 @@ impl Stage {
         let dir = tempfile::Builder::new().prefix("tenure-chaos-").tempdir_in(base)?;
         let proxy = GrpcProxy::start(&etcd.endpoints(), dir.path()).await?;
         let gateway = Gateway::start(&etcd.endpoints(), dir.path()).await?;
+        let mut meshes = Vec::new();
+        for member in etcd.endpoints() {
+            meshes.push(Mesh::start(&member).await?);
+        }
         let mut clients = Vec::new();
         let mut endpoints = Vec::new();
         for slot in 0..SLOTS {
             let (mut links, mut addresses) = (Vec::new(), Vec::new());
-            for member in etcd.endpoints() {
+            for (member, mesh) in etcd.endpoints().into_iter().zip(&meshes) {
                 let (link, (listener, address)) = (Link::new(), proxy::listen()?);
                 links.push(link.clone());
                 addresses.push(address.to_string());
                 let target = match slot {
                     PROXIED => &proxy.endpoint,
                     GATED => &gateway.endpoint,
+                    MESHED => &mesh.endpoint,
                     _ => &member,
                 };
                 tokio::spawn(proxy::serve(listener, target.parse()?, move |_| std::future::ready(link.clone())));
@@ -87,6 +98,7 @@ impl Stage {
             endpoints,
             proxy: proxy.into(),
             gateway,
+            meshes,
             workers: Mutex::default(),
             history: Arc::default(),
             readers: Mutex::default(),

@@ -1,7 +1,7 @@
 //! Whole sessions under random faults, in virtual time. The simulator runs only engines. This also runs what surrounds
 //! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
-//! 1. Valid holds exclude each other, and no waiter fails.
+//! 1. Valid holds exclude each other, no waiter fails, and no fenced write is applied twice.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
 //! 4. Open sessions that do nothing have only their lease, their fence key and its watch.
@@ -29,11 +29,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing_subscriber::fmt::format::Writer;
 
-use self::jobs::{JOBS, work};
+use self::jobs::{JOBS, WRITTEN, work};
 use self::ledger::{Ledger, UNAVAILABLE, Weather};
 use self::services::{SERVICES, check_losses, serve};
 
 const SESSIONS: usize = 3;
+
+const ENVOY: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 
 /// In virtual time. It covers a TTL, the time limit of a call, and the longest delay between retries.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -108,7 +110,8 @@ async fn run(seed: u64) {
     timeout(PATIENCE, services.join_all()).await.unwrap_or_else(|_| panic!("{service:?} hangs"));
 
     let is_fence = |key: &String| sessions.iter().any(|session| *key == format!("~session/{:x}", session.lease_id()));
-    let strays = async || Some(keys(&client).await?.into_iter().filter(|key| !is_fence(key)).collect());
+    let strays =
+        async || Some(keys(&client).await?.into_iter().filter(|key| !is_fence(key) && key != WRITTEN).collect());
     becomes(("keys", ledger.weather, &jobs, service), Some(vec![]), strays).await;
     becomes("watches", SESSIONS, async || etcd.watches()).await;
     for session in sessions {
@@ -122,7 +125,7 @@ async fn run(seed: u64) {
 async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, weather: Weather, mut rng: Rng) {
     // Most races are near the deadline of a lease.
     let length = if rng.bool() { a_while(&mut rng) } else { session.deadline().remaining() + a_while(&mut rng) / 20 };
-    let fault = rng.u8(..10);
+    let fault = rng.u8(..11);
     tracing::info!(fault, ?length, session = session.identity(), "a fault begins");
     match (fault, weather) {
         (0, Weather::Deletions) => drop(etcd.expire(session.lease_id())),
@@ -143,6 +146,16 @@ async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, weather: We
         }
         (3, _) => (0..rng.u8(1..4)).for_each(|_| etcd.lose_next_reply()),
         (4, _) => (0..rng.u8(1..4)).for_each(|_| etcd.fail_next(UNAVAILABLE, "etcdserver: no leader")),
+        (10, _) => {
+            for _ in 0..rng.u8(1..4) {
+                // A proxy has lost its member, after or before it passed the request on.
+                if rng.bool() {
+                    etcd.answer_next_as_proxy(UNAVAILABLE, ENVOY);
+                } else {
+                    etcd.fail_next(UNAVAILABLE, ENVOY);
+                }
+            }
+        }
         (5, _) => {
             etcd.freeze();
             sleep(length).await;

@@ -9,8 +9,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{Fault, Injector};
 use crate::check::steady::TTL;
+use crate::mesh::{ENVOY, Fate, Says};
 use crate::proxy::Mode;
-use crate::stage::{GATED, PROXIED, Result, SLOTS};
+use crate::stage::{GATED, MESHED, PROXIED, Result, SLOTS};
 use crate::work::millis;
 
 /// The longest for which nothing answers, so that the whole takes four seconds: connections have to be made again.
@@ -65,6 +66,28 @@ impl Injector {
         self.stage.gateway.pause()?;
         sleep(millis(rng.u64(500..AWAY))).await;
         Ok(self.stage.gateway.resume()?)
+    }
+
+    /// The proxies of one slot answer every fourth request for keys by themselves. They pass half of those on first.
+    pub(super) async fn proxy_answers(&self, mut rng: Rng, length: Duration) -> Result {
+        // Release 580f436 takes Envoy's answer for proof that nothing was sent.
+        if std::env::var_os("TENURE_CHAOS_OLDER").is_some() {
+            return Ok(());
+        }
+        let _lasting = self.begin(Fault::ProxyAnswers, format!("slot {MESHED}"));
+        for mesh in &self.stage.meshes {
+            let mut rng = rng.fork();
+            mesh.follow(move |path| {
+                let says = if rng.bool() { ENVOY } else { Says::Page(502) };
+                let fate = if rng.bool() { Fate::Passed } else { Fate::Dropped };
+                (path.starts_with("/etcdserverpb.KV/") && rng.u8(..4) == 0).then_some((says, fate))
+            });
+        }
+        sleep(length).await;
+        for mesh in &self.stage.meshes {
+            mesh.follow(|_| None);
+        }
+        Ok(())
     }
 
     /// Many clients share the proxy with one slot.

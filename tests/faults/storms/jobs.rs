@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use tenure::etcd_client::Txn;
+use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use tenure::{Error, Guard, MultiGuard, Session};
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +30,9 @@ pub(super) const JOBS: [Job; 10] = {
     use Job::*;
     [Lock, Try, Share, Permits, Several, Number, Campaign, Register, Join, Once]
 };
+
+/// The key of all fenced writes.
+pub(super) const WRITTEN: &str = "written";
 
 /// Does random jobs until the storm is over.
 pub(super) async fn work(jobs: Vec<Job>, session: Session, ledger: Arc<Ledger>, rng: Rng) {
@@ -116,7 +119,7 @@ impl Worker {
         self.ledger.enter(hold.clone(), share);
         self.ledger.excuse(match self.rng.u8(..4) {
             0 => hold.verify().await,
-            1 => hold.txn(Txn::new()).await.map(drop),
+            1 => write_once(&hold, self.rng.u64(..)).await,
             2 => hold.run(timeout(time, hold.revocation_requested())).await.map(drop).map_err(Error::from),
             _ => hold.run(sleep(time)).await.map_err(Error::from),
         })?;
@@ -126,6 +129,14 @@ impl Worker {
     async fn pause(&mut self) {
         sleep(a_while(&mut self.rng)).await;
     }
+}
+
+/// Writes a value that no other write has. A transaction that finds its own value is being applied for the second time.
+async fn write_once(guard: &Guard, unique: u64) -> tenure::Result<()> {
+    let is_there = Compare::value(WRITTEN, CompareOp::Equal, unique.to_string());
+    let write = Txn::new().when([is_there]).or_else([TxnOp::put(WRITTEN, unique.to_string(), None)]);
+    assert!(!guard.txn(write).await?.succeeded(), "a fenced write was applied twice");
+    Ok(())
 }
 
 /// Several locks, of which the ledger sees the last.
