@@ -12,7 +12,7 @@ pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
     Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, unsent, verdict,
 };
-pub(crate) use self::text::{NO_FULL_ETCD, NO_PORT, explain, explain_tls_options, has_hint};
+pub(crate) use self::text::{NO_FULL_ETCD, NO_MEMBER, NO_PORT, explain, explain_tls_options, has_hint};
 use crate::printable::printable;
 
 /// `Result` with this crate's [`enum@Error`].

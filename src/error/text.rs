@@ -20,6 +20,9 @@ const HINTS: &[(&str, &str)] = &[
     ("tls handshake eof", NO_TLS),
     ("InvalidContentType", NO_TLS),
     ("HTTP/2 was not negotiated", "the server speaks TLS, but no HTTP/2; an etcd was expected there: try another port"),
+    // A client of etcd-client gets a proxy's page, or its empty answer, as it is.
+    ("response with status: 50", NO_MEMBER),
+    ("mapped from HTTP status code 50", NO_MEMBER),
     ("mapped from HTTP status", "the server speaks HTTP, but no gRPC; an etcd was expected there: try another port"),
     (
         "UnknownIssuer",
@@ -76,6 +79,8 @@ const NO_TLS: &str =
 
 pub(crate) const NO_FULL_ETCD: &str =
     "the server is no full etcd: like kine in k3s, it speaks only a part of the protocol, and locks need a real etcd";
+
+pub(crate) const NO_MEMBER: &str = "the proxy cannot reach etcd";
 
 /// Without a port, that of the scheme counts, which is right only behind a proxy.
 pub(crate) const NO_PORT: &str = "the endpoint names no port: etcd usually listens on 2379";

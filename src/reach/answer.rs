@@ -5,6 +5,8 @@ use std::error::Error as _;
 use http::{Response, StatusCode, header::CONTENT_TYPE};
 use tonic::{Code, Status, body::Body};
 
+use crate::error::NO_MEMBER;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     /// etcd does what it is asked, or has a reason not to that any member has.
@@ -69,5 +71,5 @@ fn of_page(status: StatusCode) -> Status {
 }
 
 fn no_member(said: &str) -> Status {
-    Status::unavailable(format!("the proxy cannot reach etcd ({said})"))
+    Status::unavailable(format!("{NO_MEMBER} ({said})"))
 }

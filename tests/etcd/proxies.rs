@@ -8,7 +8,7 @@ use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
 use crate::common::web_proxy::{LISTEN, WebProxy};
 use crate::common::{LONG, TestResult, World, equals, soon, until};
 use futures_util::future::try_join_all;
-use tenure::etcd_client::{Txn, TxnOp};
+use tenure::etcd_client::{Client, Txn, TxnOp};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Session, SessionBuilder};
 use tokio::time::{Instant, sleep};
@@ -77,6 +77,10 @@ async fn a_proxy_without_a_member_is_named() -> TestResult {
         assert!(said.starts_with(&format!("etcd at {endpoint}: the proxy cannot reach etcd (")), "{said}");
     };
     tokio::join!(said(&nginx.endpoint), said(&haproxy.endpoint), said(&mesh.endpoint));
+
+    let client = Client::connect([&nginx.endpoint], Some(tenure::connect_options())).await?;
+    let said = Session::open(client).await.expect_err("no etcd is there").to_string();
+    assert!(said.starts_with("etcd: the proxy cannot reach etcd ("), "{said}");
     Ok(())
 }
 
