@@ -26,7 +26,7 @@ fn built() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
         let mut cargo = std::process::Command::new(env!("CARGO"));
-        let built = cargo.args(["build", "--quiet", "--examples", "--all-features"]).current_dir(ROOT).status();
+        let built = cargo.args(["build", "--quiet", "--examples", "--features=cli"]).current_dir(ROOT).status();
         assert!(built.expect("cargo is there").success());
         let test = env::current_exe().expect("it has a path");
         test.ancestors().nth(2).expect("below the profile's directory").join("examples")
