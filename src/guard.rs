@@ -110,11 +110,9 @@ impl Guard {
     /// then get only the prefix `NAME/`, with which no fenced transaction succeeds.
     #[must_use]
     pub fn key(&self) -> &str {
-        if self.hold.begin_write() || !self.hold.was_handed_over() {
-            self.key_without_effect()
-        } else {
-            self.hold.place.wish.name.prefix()
-        }
+        // After the release this counts nothing, and the way of the hand-over is decided.
+        self.hold.begin_write();
+        if self.hold.was_handed_over() { self.hold.place.wish.name.prefix() } else { self.key_without_effect() }
     }
 
     /// Returns the key, and lets the lock pass on before the key is deleted. Only for this crate and its command, and
@@ -228,7 +226,8 @@ impl Guard {
     /// If the lock was released before this call, the condition is never true.
     #[must_use]
     pub fn compare(&self) -> Compare {
-        if self.hold.begin_write() {
+        let may_write = self.hold.begin_write();
+        if may_write {
             self.condition()
         } else {
             Compare::create_revision(self.key_without_effect(), CompareOp::Less, 0)
@@ -263,7 +262,8 @@ impl Guard {
         if !self.leave() {
             return Ok(());
         }
-        let (core, place) = (self.session.core(), self.place());
+        let core = self.session.core();
+        let place = self.place();
         place.wait(Status::has_left).await;
         if place.status().deletion == Some(Deletion::Confirmed) {
             return Ok(());
@@ -309,7 +309,11 @@ impl Guard {
 
     /// Ends the hold if this is its last guard. Returns whether it was.
     fn leave(&self) -> bool {
-        let last = !self.left.swap(true, Ordering::AcqRel) && self.hold.loses_guard();
+        let had_left = self.left.swap(true, Ordering::AcqRel);
+        if had_left {
+            return false;
+        }
+        let last = self.hold.loses_guard();
         if last {
             self.hold.leave(&self.session);
         }

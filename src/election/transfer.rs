@@ -120,7 +120,8 @@ impl Transfer<'_> {
         if between.is_empty() && self.preferred.is_none() {
             return Ok((heir, None));
         }
-        let (core, name) = (self.queue.session().core(), self.queue.name()?);
+        let core = self.queue.session().core();
+        let name = self.queue.name()?;
         let between: Vec<Waiter> = between.into_iter().map(|(waiter, _)| waiter).collect();
         let asked: Vec<Waiter> = between.iter().chain(self.preferred).cloned().collect();
         let note = || OwnKey::message(core, self.term.held_lease(), name.beside(REQUESTS));
@@ -129,15 +130,17 @@ impl Transfer<'_> {
             let asked = if stage == Stage::Prepare { &asked } else { &between };
             let asked = asked.iter().map(|waiter| waiter.token().0).collect();
             let request = Request { to: self.to.into(), asked, stage, repeats: false };
-            let [one, other] = &notes;
-            Ok::<_, Error>([one.write_soon(to_bytes(&request)).await?, other.write_soon(request.repeated()).await?])
+            let first = notes[0].write_soon(to_bytes(&request)).await?;
+            let repeated = notes[1].write_soon(request.repeated()).await?;
+            Ok::<_, Error>([first, repeated])
         };
         let requests = write(Stage::Prepare).await?;
         self.hear(requests, &asked).await?;
         // Nobody moves for one that is gone.
         self.heir_stands(&heir).await?;
         write(Stage::Commit).await?;
-        if timeout(self.limit(), wait_deleted(core, between.iter().map(key).collect())).await.is_err() {
+        let moved = timeout(self.limit(), wait_deleted(core, between.iter().map(key).collect())).await;
+        if moved.is_err() {
             let queue = self.queue.list(Read::Keys).await?;
             let stands = |waiter: &&Waiter| queue.iter().any(|kv| kv.create_revision() == waiter.token().0);
             if let Some(stays) = between.iter().find(stands) {
@@ -150,7 +153,8 @@ impl Transfer<'_> {
 
     /// Returns the named candidate, and the candidates before it.
     async fn heir(&self) -> Result<(Waiter, Vec<(Waiter, Owner)>)> {
-        let (core, name) = (self.queue.session().core(), self.queue.name()?);
+        let core = self.queue.session().core();
+        let name = self.queue.name()?;
         let mut candidates = queries::candidates(core, &name, &self.queue.list(Read::Keys).await?).await?;
         candidates.retain(|(candidate, _)| candidate.token() >= self.term.token());
         if candidates.first().is_none_or(|(first, _)| first.token() != self.term.token()) {
@@ -211,7 +215,8 @@ impl Transfer<'_> {
 
     /// Resigns, if the successor's key still exists. A task completes the request.
     async fn go(&self, heir: Waiter) -> Result<()> {
-        let (core, place) = (self.term.session().core(), self.term.place().clone());
+        let core = self.term.session().core();
+        let place = self.term.place().clone();
         let leave = Leave { core: core.clone(), own: (place.key.clone(), self.term.token().0), heir: key(&heir) };
         let (done, outcome) = oneshot::channel();
         let ending = Ending::of(self.term);
@@ -270,7 +275,8 @@ impl Leave {
         let conditions = [stands(&self.own), stands(&self.heir)];
         let delete = TxnOp::delete(self.own.0.to_vec(), None);
         let txn = Txn::new().when(conditions).and_then([delete]).or_else([get(&self.own), get(&self.heir)]);
-        let (mut delays, mut unsure) = (retry::delays(), false);
+        let mut delays = retry::delays();
+        let mut unsure = false;
         loop {
             let mut kv = self.core.kv.clone();
             match self.core.call(kv.txn(txn.clone())).await {
@@ -296,7 +302,9 @@ impl Leave {
                         Verdict::Never | Verdict::Exhausted if !unsure => {
                             return Gone::Unheard(self.core.failed(error));
                         }
-                        Verdict::Reauthenticate => drop(self.core.reauthenticate().await),
+                        Verdict::Reauthenticate => {
+                            let _ = self.core.reauthenticate().await;
+                        }
                         _ => {}
                     }
                 }

@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_key_without_a_weight_or_of_another_capacity_fills_a_semaphore() {
-        let (rule, three) = (Rule::semaphore(4, 1), Rule::semaphore(4, 3).stated());
+        let rule = Rule::semaphore(4, 1);
+        let three = Rule::semaphore(4, 3).stated();
         assert_eq!(rule.weigh(Some(three)), 3);
         for stated in [None, Some(Stated { weight: None, ..three }), Some(Rule::semaphore(5, 1).stated())] {
             assert_eq!(rule.weigh(stated), 4);
@@ -177,7 +178,8 @@ mod tests {
     #[test]
     fn a_semaphore_shares_its_queue_with_semaphores_only() {
         let mismatch = |rule: Rule, other: Rule| rule.mismatch(Some(other.stated()));
-        let (semaphore, locks) = (Rule::semaphore(4, 1), [Rule::MUTEX, Rule::READ, Rule::WRITE]);
+        let semaphore = Rule::semaphore(4, 1);
+        let locks = [Rule::MUTEX, Rule::READ, Rule::WRITE];
         for rule in locks {
             assert!(matches!(mismatch(rule, semaphore), Some(Error::KindMismatch { .. })));
             assert!(matches!(mismatch(semaphore, rule), Some(Error::KindMismatch { .. })));

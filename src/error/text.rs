@@ -108,11 +108,11 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
 /// Says what is wrong with the certificates or the key in the connect options.
 pub(crate) fn explain_tls_options(error: &etcd_client::Error) -> String {
     let said = explain(error);
-    let flaw = FLAWS.iter().find(|(part, _)| said.contains(part)).map(|(_, flaw)| *flaw);
-    format!(
-        "{} ({said})",
-        flaw.unwrap_or("TLS needs complete PEM, and in an identity the certificate before its own key")
-    )
+    let flaw = match FLAWS.iter().find(|(part, _)| said.contains(part)) {
+        Some((_, flaw)) => flaw,
+        None => "TLS needs complete PEM, and in an identity the certificate before its own key",
+    };
+    format!("{flaw} ({said})")
 }
 
 /// Whether a text of [`explain`] suggests another setting, such as another scheme.

@@ -25,7 +25,8 @@ pub(crate) async fn txn(guards: &[Guard], txn: Txn) -> Result<TxnResponse> {
     warn_of_puts_into_queues(guards, &txn.clone().into());
     let mut begun = Vec::with_capacity(guards.len());
     for guard in guards {
-        if !guard.hold.begin_write() {
+        let may_write = guard.hold.begin_write();
+        if !may_write {
             end_writes(&begun);
             return Err(guard.lost().await.into());
         }

@@ -215,7 +215,8 @@ async fn every_kind_of_revived_key_shows_the_rewind() -> TestResult {
     for kind in ["reader", "member", "candidate", "request"] {
         let etcd = FakeEtcd::new();
         let (session, other) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
-        let (held, _leader) = (session.mutex("held").lock().await?, other.election("office").campaign("").await?);
+        let held = session.mutex("held").lock().await?;
+        let _leader = other.election("office").campaign("").await?;
         let made: Box<dyn Send> = match kind {
             "reader" => Box::new(session.rwlock("undone").read().await?),
             "member" => Box::new(session.group("undone").join("").await?),
@@ -243,7 +244,8 @@ async fn every_kind_of_revived_key_shows_the_rewind() -> TestResult {
 async fn keys_of_the_user_do_not_turn_a_restart_into_a_rewind() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
-        let (lease, mut registered) = (session.lease_id(), Vec::new());
+        let lease = session.lease_id();
+        let mut registered = Vec::new();
         for number in ["0", "1", "8080"] {
             registered.push(session.register(format!("services/api/{lease:x}-{number}"), "here").await?);
             let options = PutOptions::new().with_lease(lease);

@@ -202,7 +202,8 @@ async fn passes_in_memory<T>(etcd: &FakeEtcd, held: T, mut next: Ticket) -> Test
 async fn kinds_that_pass(look: impl AsyncFn(&Guard)) -> TestResult<Vec<bool>> {
     let etcd = FakeEtcd::new();
     let session = etcd.session(LONG).await?;
-    let (rwlock, semaphore) = (session.rwlock("rwlock"), session.semaphore("semaphore", 1));
+    let rwlock = session.rwlock("rwlock");
+    let semaphore = session.semaphore("semaphore", 1);
     let owner = session.mutex("reentrant").reentrant();
     let mut passed = Vec::new();
     for (guard, next) in [
@@ -247,7 +248,8 @@ async fn a_hold_passes_in_memory_after_fenced_writes() -> TestResult {
 #[tokio::test(start_paused = true)]
 async fn a_key_that_is_asked_for_after_the_hand_over_fences_no_write() -> TestResult {
     let etcd = FakeEtcd::new();
-    let (session, mut client) = (etcd.session(LONG).await?, etcd.client().await?);
+    let session = etcd.session(LONG).await?;
+    let mut client = etcd.client().await?;
     let (keep, mut kept) = mpsc::unbounded_channel();
     let partitions = session.partitions("shares", 1);
     let work = |partition| {

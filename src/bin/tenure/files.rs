@@ -23,7 +23,8 @@ pub(crate) fn authorities(path: &Path) -> Result<Certificate, Failure> {
 
 /// Reads a client certificate and its key.
 pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity, Failure> {
-    let (cert, key) = (File::read("--cert", cert)?, File::read("--key", key)?);
+    let cert = File::read("--cert", cert)?;
+    let key = File::read("--key", key)?;
     let chain = cert.sections("a certificate")?;
     let private = key.sections::<PrivateKeyDer<'_>>("a private key")?.remove(0);
     match CertifiedKey::from_der(chain, private, &ring::default_provider()) {
