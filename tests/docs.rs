@@ -19,6 +19,14 @@ use tokio::time::timeout;
 mod args;
 #[cfg(feature = "cli")]
 #[allow(dead_code, reason = "parsed, and not done")]
+#[path = "../src/bin/tenure/etcdctl.rs"]
+mod etcdctl;
+#[cfg(feature = "cli")]
+#[allow(dead_code, reason = "parsed, and not done")]
+#[path = "../src/bin/tenure/failure.rs"]
+mod failure;
+#[cfg(feature = "cli")]
+#[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/options.rs"]
 mod options;
 
