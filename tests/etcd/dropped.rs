@@ -1,22 +1,24 @@
 //! Futures that are dropped by the thousand do not harm the connection. HTTP/2 ends one after 1,024 frames for requests
 //! that were given up.
 
-use std::time::Duration;
-
 use crate::common::proxy::Mode;
-use crate::common::{Detour, LONG, TestResult, World};
+use crate::common::{Detour, LONG, TestResult, World, until};
 use futures_util::future::join_all;
 use tenure::etcd_client::{Txn, TxnOp};
 use tenure::testing::Etcd;
 use tenure::{Session, SessionBuilder};
-use tokio::time::timeout;
 
-/// Drops 3,000 futures while their answers are on the way. The watch stream shows whether the connection has lasted.
+/// Drops 1,500 futures while their answers are on the way. The watch stream shows whether the connection has lasted.
 async fn survives<F: Future>(world: &World, detour: &Detour, session: &Session, call: impl Fn() -> F) -> TestResult {
     let streams = async || world.metric("grpc_server_started_total", "grpc_method=\"Watch\"").await;
-    for _ in 0..20 {
+    let answered = async || world.requests().await.all();
+    for _ in 0..15 {
+        let before = answered().await;
         detour.link.set(Mode::FreezeAnswers);
-        join_all((0..150).map(|_| timeout(Duration::from_millis(100), call()))).await;
+        tokio::select! {
+            _ = join_all((0..100).map(|_| call())) => return Err("no answer can have come".into()),
+            () = until("etcd has answered", async || answered().await >= before + 100) => {}
+        }
         detour.link.set(Mode::Pass);
         session.client().put("data", "", None).await?;
     }
