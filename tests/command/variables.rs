@@ -77,6 +77,7 @@ async fn a_variable_that_is_not_honoured_is_named() -> TestResult {
             let (code, said) = ls(&name, "no").await?;
             assert!(code == Some(2) && said.contains(&name), "{said}");
         }
+        assert_eq!(ls("ETCDCTL_KEEPALIVE_TIME", &u64::MAX.to_string()).await?.0, Some(2));
         let (code, said) = ls("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true").await?;
         assert!(code == Some(69) && said.contains("ETCDCTL_INSECURE_SKIP_TLS_VERIFY"), "{said}");
 

@@ -62,8 +62,8 @@ impl Variables {
         Ok(Self {
             wants_tls: secure_transport || secure_discovery || skips_verification,
             skips_verification,
-            ping_period: parsed(KEEPALIVE_TIME, duration)?.unwrap_or_default().max(PING_PERIOD),
-            ping_limit: parsed(KEEPALIVE_TIMEOUT, duration)?.filter(|limit| !limit.is_zero()).unwrap_or(PING_LIMIT),
+            ping_period: parsed(KEEPALIVE_TIME, ping_time)?.unwrap_or_default().max(PING_PERIOD),
+            ping_limit: parsed(KEEPALIVE_TIMEOUT, ping_time)?.filter(|limit| !limit.is_zero()).unwrap_or(PING_LIMIT),
         })
     }
 
@@ -101,6 +101,12 @@ fn value(name: &str) -> Option<String> {
 fn parsed<T>(name: &str, parse: fn(&str) -> Result<T, String>) -> Result<Option<T>, Failure> {
     let Some(text) = value(name) else { return Ok(None) };
     parse(&text).map(Some).map_err(|why| Failure::new(USAGE, format_args!("{name}={text}: {why}")))
+}
+
+/// The connection adds this to the present time, and panics if that overflows.
+fn ping_time(text: &str) -> Result<Duration, String> {
+    let time = duration(text)?;
+    if time > Duration::from_secs(u32::MAX.into()) { Err("it must be below 136 years".to_owned()) } else { Ok(time) }
 }
 
 /// As Go reads it.
