@@ -57,7 +57,9 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
         released = hold.release(exit.code()) => match released {
             Ok(()) => return Ok(exit),
             // etcd says that the hold had ended. Somebody else may have worked beside the command.
-            Err(error @ Error::Lost(Loss::Deleted | Loss::Revoked | Loss::Rewound)) => (error.to_string(), Exit::Code(LOST)),
+            Err(error @ Error::Lost(Loss::Deleted | Loss::Revoked | Loss::Rewound)) => {
+                (error.to_string(), Exit::Code(LOST))
+            }
             Err(error) => (error.to_string(), exit),
         },
         signal = signals.ending() => ("interrupted".to_owned(), exit.interrupted_by(signal)),
@@ -94,6 +96,10 @@ fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Ou
     Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env).envs(own), Some((hold, session.ttl())), output)
 }
 
+fn cannot_start(what: &str) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(OTHER, format_args!("cannot start {what}: {error}"))
+}
+
 /// How a command has ended.
 struct Outcome {
     status: ExitStatus,
@@ -122,17 +128,17 @@ async fn watch(
     output: Output,
 ) -> Result<Outcome, Failure> {
     let job = start(session, hold, &options.command, output);
-    let mut job = job.map_err(|error| Failure::new(OTHER, format_args!("cannot start a process: {error}")))?;
+    let mut job = job.map_err(cannot_start("a process"))?;
     let (escalations, mut done) = unbounded_channel();
     let watch = WatchdogConfig {
         hold: hold.clone(),
         group: job.group.clone(),
-        kill_helper: KillHelper::start(&job.group)?,
+        kill_helper: KillHelper::start(&job.group).map_err(cannot_start("a process"))?,
         ttl: session.ttl(),
         on_jeopardy: options.on_jeopardy,
         escalations,
     };
-    let watchdog = Watchdog::start(watch)?;
+    let watchdog = Watchdog::start(watch).map_err(cannot_start("a thread"))?;
     let mut lost = hold.lost().fuse();
     let mut requested = hold.revocation_requested().fuse();
     loop {
