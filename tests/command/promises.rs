@@ -149,16 +149,22 @@ async fn after_a_signal_the_hold_lasts_until_all_processes_have_ended() -> TestR
 }
 
 #[tokio::test]
-async fn a_loss_kills_the_processes_that_outlive_the_command() -> TestResult {
+async fn a_loss_or_ctrl_c_kills_the_processes_that_outlive_the_command() -> TestResult {
     on_etcd(async |world: &World| {
-        let mut running = start(world, "lock name", "(trap '' TERM; echo ready; exec sleep 600) & wait")?;
-        running.says("ready").await?;
-        running.signal("-TERM").await?;
-        first_note(&mut running).await?;
-        world.client().delete(world.keys("name/").await.remove(0), None).await?;
-        running.ends_with(125).await?;
-        assert_eq!(soon("nobody has its output any more", running.lines.next_line()).await?, None);
-        Ok(())
+        for is_lost in [true, false] {
+            let mut running = start(world, "lock name", "(trap '' TERM; echo ready; exec sleep 600) & wait")?;
+            running.says("ready").await?;
+            running.signal("-TERM").await?;
+            first_note(&mut running).await?;
+            if is_lost {
+                world.client().delete(world.keys("name/").await.remove(0), None).await?;
+            } else {
+                running.signal("-INT").await?;
+            }
+            running.ends_with(if is_lost { 125 } else { 143 }).await?;
+            assert_eq!(soon("nobody has its output any more", running.lines.next_line()).await?, None);
+        }
+        forget_all(world).await
     })
     .await
 }
