@@ -166,16 +166,17 @@ impl Group {
     ///
     /// Cancel safe. Dropping the stream ends the watch.
     pub async fn observe(&self) -> Result<Members> {
-        let (name, session) = (self.queue.name()?, self.queue.session().clone());
+        let name = self.queue.name()?;
+        let session = self.queue.session().clone();
         let watch = ListWatch::over_prefix(session.core(), name.prefix().to_owned());
-        let observer = Observer { watch, session, name, seen: None };
+        let observer = GroupObserver { watch, session, name, seen: None };
         let observed = stream::unfold(Some(observer), |observer| async {
-            let mut observer: Observer = observer?;
+            let mut observer: GroupObserver = observer?;
             let members = observer.next().await;
             let rest = members.is_ok().then_some(observer);
             Some((members, rest))
         });
-        Ok(Members(observed.boxed()))
+        Ok(Members(observed.fuse().boxed()))
     }
 }
 
@@ -320,7 +321,7 @@ impl fmt::Debug for Members {
 }
 
 /// Reads the members whenever they may have changed. So nothing is missed, and a slow observer sees the present state.
-struct Observer {
+struct GroupObserver {
     watch: ListWatch,
     name: Arc<Name>,
     /// The last list that was reported.
@@ -329,7 +330,7 @@ struct Observer {
     session: Session,
 }
 
-impl Observer {
+impl GroupObserver {
     async fn next(&mut self) -> Result<Vec<MemberInfo>> {
         loop {
             let mut found = tokio::select! {
