@@ -1,5 +1,6 @@
 //! Keeps the role of a replica up to date, as a channel.
 
+use std::collections::HashSet;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -12,8 +13,9 @@ use tokio_stream::StreamExt as _;
 use super::shared::{Role, Shared};
 use super::{Election, Leader, Observation, Observations};
 use crate::error::Error;
+use crate::name::Name;
 use crate::retry;
-use crate::session::Health;
+use crate::session::{Core, Health};
 use crate::sync::lock;
 
 impl Election {
@@ -58,13 +60,10 @@ impl Election {
         let receiver = role.subscribe();
         *current = Arc::downgrade(&role);
         let core = self.queue.session().core();
-        let follower = Follower { shared: self.shared.clone(), role, health: self.queue.session().health() };
+        let health = self.queue.session().health();
+        let follower = Follower { core: core.clone(), shared: self.shared.clone(), role, health };
         match self.queue.name() {
-            Ok(name) => {
-                let observed = Arc::downgrade(core);
-                let observe = move || Some(Observations::within(&observed.upgrade()?, name.clone()));
-                core.spawn(async move { follower.follow(observe).await });
-            }
+            Ok(name) => core.spawn(follower.follow(name)),
             Err(error) => tracing::warn!(%error, "there can be no role in this election"),
         }
         receiver
@@ -76,23 +75,28 @@ const DENIED: Duration = Duration::from_secs(30);
 
 /// Keeps a role up to date.
 struct Follower {
+    core: Arc<Core>,
     shared: Arc<Shared>,
     role: Arc<watch::Sender<Role>>,
     health: watch::Receiver<Health>,
 }
 
 impl Follower {
-    async fn follow(mut self, observe: impl Fn() -> Option<Observations>) {
-        let (mut seen, mut delays, mut not_before) = (None, retry::delays_up_to(DENIED), Instant::now());
+    async fn follow(mut self, name: Arc<Name>) {
+        let mut observations = None;
+        let mut delays = retry::delays_up_to(DENIED);
+        let mut not_before = Instant::now();
         let mut term = self.shared.term.subscribe();
-        // What etcd said last, and the last term of our own: that one may still be seen for a moment when it is over. After
-        // a rewind another leader may have its token, but not its lease.
-        let (mut leader, mut own) = (None::<Option<Leader>>, None);
+        // What etcd has said last.
+        let mut leader = None::<Option<Leader>>;
+        // etcd shows a key of this session as the leader before its term begins, and after the term has ended. The key
+        // can even outlive a lease that the session has given up.
+        let mut own_leases = HashSet::new();
         loop {
             let leading = term.borrow_and_update().upgrade().filter(|term| term.is_valid());
             let is_safe = self.health.borrow_and_update().is_safe();
-            own = leading.as_ref().map(|term| (term.lease(), term.token())).or(own);
-            let is_own = |leader: &Leader| own == Some((leader.lease(), leader.token()));
+            own_leases.insert(self.core.lease_id());
+            let is_own = |leader: &Leader| own_leases.contains(&leader.lease());
             let role = match (&leading, &leader) {
                 (Some(term), _) => Role::Leading(term.token()),
                 (None, Some(leader)) if is_safe && !leader.as_ref().is_some_and(is_own) => {
@@ -109,31 +113,30 @@ impl Follower {
                 }
             });
             tokio::select! {
-                () = ended => {}
-                changed = term.changed() => changed.expect("this task shares the sender"),
-                changed = self.health.changed() => if changed.is_err() { break },
-                observation = async {
-                    sleep_until(not_before).await;
-                    if seen.is_none() {
-                        seen = observe();
-                    }
-                    seen.as_mut()?.next().await
-                } => match observation {
-                    Some(Ok(observation)) => {
-                        delays.reset();
-                        leader = Some(match observation {
-                            Observation::Leader(now) => Some(now),
-                            Observation::Vacant => None,
-                        });
-                    }
-                    Some(Err(Error::Closed)) | None => break,
-                    Some(Err(error)) => {
-                        tracing::warn!(%error, "it cannot be seen who leads");
-                        (leader, seen, not_before) = (None, None, Instant::now() + delays.next());
-                    }
-                },
-                () = self.role.closed() => if self.is_unheard() { return },
-            }
+                            () = ended => {}
+                            changed = term.changed() => changed.expect("this task shares the sender"),
+                            changed = self.health.changed() => if changed.is_err() { break },
+                            observation = async {
+                                sleep_until(not_before).await;
+                                observations.get_or_insert_with(|| Observations::within(&self.core, name.clone())).next().await
+                            } => match observation {
+                                Some(Ok(observation)) => {
+                                    delays.reset();
+                                    leader = Some(match observation {
+                                        Observation::Leader(now) => Some(now),
+                                        Observation::Vacant => None,
+                                    });
+                                }
+                                Some(Err(Error::Closed)) | None => break,
+                                Some(Err(error)) => {
+                                    tracing::warn!(%error, "it cannot be seen who leads");
+                                    leader = None;
+            observations = None;
+            not_before = Instant::now() + delays.next();
+                                }
+                            },
+                            () = self.role.closed() => if self.is_unheard() { return },
+                        }
         }
         self.role.send_replace(Role::Unknown);
     }

@@ -114,6 +114,14 @@ impl Core {
         tokio::time::timeout(self.call_limit, self.lease_or_refusal()).await.unwrap_or(Err(Error::Unknown))
     }
 
+    /// Returns the id of the present lease, or of the last one while there is none.
+    pub(crate) fn lease_id(&self) -> i64 {
+        match &*self.phase.borrow() {
+            Phase::Leased(lease) => lease.id,
+            Phase::Between { last, .. } | Phase::Closing { last } | Phase::Closed { last } => *last,
+        }
+    }
+
     /// Completes when renewals are acknowledged. New work waits for this.
     pub(crate) async fn safe(&self) {
         let _ = self.health.subscribe().wait_for(Health::is_safe).await;

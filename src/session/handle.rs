@@ -68,10 +68,7 @@ impl Session {
     /// [`Guard::lease`](crate::Guard::lease).
     #[must_use]
     pub fn lease_id(&self) -> i64 {
-        match &*self.core().phase.borrow() {
-            Phase::Leased(lease) => lease.id,
-            Phase::Between { last, .. } | Phase::Closing { last } | Phase::Closed { last } => *last,
-        }
+        self.core().lease_id()
     }
 
     /// Returns a clone of the client that the session uses; both share one connection.
