@@ -74,7 +74,7 @@ impl Session {
     /// of it.
     pub fn election(&self, name: impl AsRef<str>) -> Election {
         Election {
-            queue: QueueHandle::new(self, name.as_ref()).waiting_by(|| Some(Box::<Candidacy>::default())),
+            queue: QueueHandle::new(self, name.as_ref()).with_campaign::<Candidacy>(),
             grace: Duration::ZERO,
             preference: Preference::new(self.ttl()),
             shared: Arc::default(),

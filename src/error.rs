@@ -225,6 +225,15 @@ impl Error {
         matches!(self, Self::Etcd { code, message, .. } if status::meaning(*code, message) == Verdict::Never)
     }
 
+    /// Returns whether etcd cannot be reached, is overloaded, has no space or has just made all tokens invalid.
+    pub(crate) fn may_pass(&self) -> bool {
+        match self {
+            Self::Unknown | Self::Etcd { code: code::UNAVAILABLE | code::RESOURCE_EXHAUSTED, .. } => true,
+            Self::Etcd { message, .. } => is_stale_token(message),
+            _ => false,
+        }
+    }
+
     /// Returns whether etcd does not know the lease that a request has named.
     pub(crate) fn lacks_lease(&self) -> bool {
         matches!(self, Self::Etcd { code, message, .. } if status::meaning(*code, message) == Verdict::NoLease)

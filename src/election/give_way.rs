@@ -8,7 +8,7 @@ use std::future::{Future, pending};
 use std::pin::Pin;
 
 use crate::error::Result;
-use crate::lock::queue_handle::{QueueHandle, Wait};
+use crate::lock::queue_handle::{Campaign, QueueHandle};
 use crate::name::{Revision, is_child};
 use crate::printable::printable;
 use crate::session::driver::claim::Claim;
@@ -93,7 +93,7 @@ struct Said {
     note: OwnKey,
 }
 
-impl Wait for Candidacy {
+impl Campaign for Candidacy {
     fn hold<'a>(
         &'a mut self,
         queue: &'a QueueHandle,

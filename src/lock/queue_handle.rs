@@ -7,31 +7,30 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::grant::{Grant, Seal};
 use crate::engine::messages::{WaitMode, Wish};
 use crate::engine::rule::Rule;
 use crate::engine::value::Value;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::name::Name;
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
+use crate::retry;
 use crate::session::Session;
 use crate::session::driver::claim::Claim;
 use crate::session::driver::view::Progress;
 use crate::sync::lock;
 
-/// A way to wait for a hold that does more than to wait: `None` for plain waiting.
-pub(crate) type Waiting = Option<Box<dyn Wait>>;
-
 /// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
 pub(crate) const ANSWER: Duration = Duration::from_secs(1);
 
-/// Waits for a hold, and may exchange the place for another one meanwhile.
-pub(crate) trait Wait: Send + Sync {
+/// How a candidate of an election waits: it may exchange its place for one at the back, to let a leader's successor pass.
+/// `election::give_way::Candidacy` implements it, in a layer above this one. The waiters of locks have none.
+pub(crate) trait Campaign: Send + Sync {
     /// Returns when the claim is granted. May be dropped at any time, and called again.
     fn hold<'a>(
         &'a mut self,
@@ -45,7 +44,8 @@ pub(crate) trait Wait: Send + Sync {
 pub(crate) struct QueueHandle {
     session: Session,
     view: Arc<QueueView>,
-    waiting: fn() -> Waiting,
+    /// Only in an election: creates the state of one candidate.
+    campaign: Option<fn() -> Box<dyn Campaign>>,
 }
 
 /// What all handles of a name in a session share.
@@ -67,16 +67,16 @@ impl QueueHandle {
             let name = Name::new(session.core().namespace(), name).map(Arc::new).map_err(|_| name.into());
             QueueView { name, wish: Mutex::default(), contended: AtomicBool::new(false), request: Mutex::default() }
         });
-        Self { session: session.clone(), view, waiting: || None }
+        Self { session: session.clone(), view, campaign: None }
     }
 
-    pub(super) fn new_waiting(&self) -> Waiting {
-        (self.waiting)()
+    /// Returns the same queue as an election, whose candidates wait by `C`.
+    pub(crate) fn with_campaign<C: Campaign + Default + 'static>(self) -> Self {
+        Self { campaign: Some(|| Box::<C>::default()), ..self }
     }
 
-    /// The same queue, in which places are waited for in another way.
-    pub(crate) fn waiting_by(self, waiting: fn() -> Waiting) -> Self {
-        Self { waiting, ..self }
+    pub(super) fn new_campaign(&self) -> Option<Box<dyn Campaign>> {
+        self.campaign.map(|new| new())
     }
 
     pub(crate) fn session(&self) -> &Session {
@@ -101,7 +101,7 @@ impl QueueHandle {
 
     pub(crate) async fn lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<G> {
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
-        self.hold(&mut claim, &mut self.new_waiting()).await?;
+        self.hold(&mut claim, &mut self.new_campaign()).await?;
         Ok(self.grant(*claim))
     }
 
@@ -115,7 +115,8 @@ impl QueueHandle {
         let begun = Instant::now();
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
-        let held = timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_waiting())).await;
+        let held =
+            timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_campaign())).await;
         held.map_or_else(|_| Ok(self.not_free()), |held| held.map(|()| Some(self.grant(*claim))))
     }
 
@@ -124,6 +125,30 @@ impl QueueHandle {
         let mut claim = self.claim(rule, value, mode)?;
         let is_free = claim.reach_within(Progress::Granted, self.session.core().call_limit).await?;
         Ok(if is_free { Some(self.grant(*claim)) } else { self.not_free() })
+    }
+
+    /// Repeats a try during an outage of etcd, for a call with this time limit. At the limit it returns the last error.
+    pub(crate) async fn answer_within<T, F>(&self, limit: Duration, ask: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut last_error = Error::Unknown;
+        let asking = async {
+            let mut delays = retry::delays();
+            loop {
+                match ask().await {
+                    Err(error) if error.may_pass() => last_error = error,
+                    answer => return answer,
+                }
+                sleep(delays.next()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = asking => answer,
+            () = self.session.core().closing() => Err(Error::Closed),
+            () = sleep(limit.max(ANSWER)) => Err(last_error),
+        }
     }
 
     /// The direct children of the queue, oldest first.
@@ -158,9 +183,9 @@ impl QueueHandle {
     }
 
     /// Waits until the claim is granted. Cancel safe.
-    pub(super) async fn hold(&self, claim: &mut Claim, waiting: &mut Waiting) -> Result<()> {
-        match waiting {
-            Some(waiting) => waiting.hold(self, claim).await,
+    pub(super) async fn hold(&self, claim: &mut Claim, campaign: &mut Option<Box<dyn Campaign>>) -> Result<()> {
+        match campaign {
+            Some(campaign) => campaign.hold(self, claim).await,
             None => claim.reach(Progress::Granted).await.map(drop),
         }
     }

@@ -20,7 +20,6 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::error::{Error, Result};
 use crate::guard::{Guard, LastHold};
 use crate::lock::mutex::Mutex;
-use crate::lock::queue_handle::ANSWER;
 use crate::queue::waiter::Waiter;
 use crate::sync::lock;
 
@@ -79,11 +78,11 @@ struct Owner {
 #[derive(Default)]
 struct State {
     hold: LastHold,
-    waiting: Option<WeakShared<Waiting>>,
+    waiting: Option<WeakShared<CommonPlace>>,
 }
 
 /// The common place of all clones that wait.
-type Waiting = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+type CommonPlace = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// Waits in the common place.
 type Locking = Pin<Box<dyn Future<Output = Result<Guard>> + Send>>;
@@ -192,7 +191,7 @@ impl ReentrantMutex {
     /// If you drop the future, you lose your place in the queue, unless a clone waits, too.
     pub async fn try_lock_for(&self, limit: Duration) -> Result<Option<Guard>> {
         let begun = Instant::now();
-        match timeout(limit.max(ANSWER), self.try_lock()).await.unwrap_or(Err(Error::Unknown))? {
+        match self.mutex.queue.answer_within(limit, || self.try_lock()).await? {
             Some(guard) => Ok(Some(guard)),
             None => timeout(limit.saturating_sub(begun.elapsed()), self.lock()).await.ok().transpose(),
         }
@@ -217,7 +216,7 @@ impl ReentrantMutex {
     }
 
     /// Returns one more guard of the hold, or the future that waits for it.
-    fn share_or_wait(&self) -> Result<Guard, Shared<Waiting>> {
+    fn share_or_wait(&self) -> Result<Guard, Shared<CommonPlace>> {
         let mut state = lock(&self.owner.state);
         if let Some(guard) = state.hold.share(self.mutex.session()) {
             return Ok(guard);
@@ -233,7 +232,7 @@ impl ReentrantMutex {
                 let _turn = turn;
                 waiting.await.unwrap_or_else(|_| Outcome::failed(Error::Closed))
             };
-            let waiting = (Box::pin(waiting) as Waiting).shared();
+            let waiting = (Box::pin(waiting) as CommonPlace).shared();
             state.waiting = waiting.downgrade();
             waiting
         }))

@@ -4,7 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use super::grant::Grant;
-use super::queue_handle::{QueueHandle, Waiting};
+use super::queue_handle::{Campaign, QueueHandle};
 use crate::engine::messages::WaitMode;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
@@ -51,7 +51,7 @@ const SPENT: &str = "the ticket was granted before and is spent";
 pub struct Ticket<G = Guard> {
     /// `None` once it is spent.
     claim: Option<Box<Claim>>,
-    waiting: Waiting,
+    campaign: Option<Box<dyn Campaign>>,
     queue: QueueHandle,
     granted: PhantomData<fn() -> G>,
 }
@@ -72,9 +72,9 @@ impl<G: Grant> Ticket<G> {
     ///
     /// Cancel safe. If you drop the future, you keep your place.
     pub async fn granted(&mut self) -> Result<G> {
-        let granted = self.queue.hold(self.claim.as_mut().expect(SPENT), &mut self.waiting).await;
-        // It may watch something, or have sent for another place.
-        self.waiting = self.queue.new_waiting();
+        let granted = self.queue.hold(self.claim.as_mut().expect(SPENT), &mut self.campaign).await;
+        // A candidate may still watch something, or have asked for another place.
+        self.campaign = self.queue.new_campaign();
         granted.map(|()| self.queue.grant(*self.claim.take().expect(SPENT)))
     }
 
@@ -119,6 +119,6 @@ impl QueueHandle {
     }
 
     fn ticket<G>(&self, claim: Box<Claim>) -> Ticket<G> {
-        Ticket { waiting: self.new_waiting(), claim: Some(claim), queue: self.clone(), granted: PhantomData }
+        Ticket { campaign: self.new_campaign(), claim: Some(claim), queue: self.clone(), granted: PhantomData }
     }
 }
