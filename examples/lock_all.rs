@@ -5,8 +5,8 @@
 //! balances, and etcd refuses it if one of the locks is lost.
 //!
 //! ```text
-//! cargo run --example transfer
-//! ETCD_ENDPOINTS=localhost:2379 cargo run --example transfer    # with an etcd that runs already
+//! cargo run --example lock_all
+//! ETCD_ENDPOINTS=localhost:2379 cargo run --example lock_all    # with an etcd that runs already
 //! ```
 
 mod common;
