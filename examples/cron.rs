@@ -8,9 +8,10 @@
 mod common;
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::SessionBuilder;
+use tenure::{ScheduledSlot, SessionBuilder};
 use tokio_util::sync::CancellationToken;
 
 const PERIOD: Duration = Duration::from_millis(500);
@@ -20,20 +21,22 @@ const REPORTS: usize = 4;
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt::init();
     let etcd = common::etcd().await?;
-    let (shutdown, has_failed, sent) = (CancellationToken::new(), Cell::new(false), RefCell::new(Vec::new()));
+    let shutdown = &CancellationToken::new();
+    let has_failed = &Cell::new(false);
+    let sent = &RefCell::new(Vec::new());
 
     let replica = async |name| {
         let session = SessionBuilder::connect(&etcd.endpoints).identity(name).open().await?;
-        let report = async |due| {
+        let report = |slot: Arc<ScheduledSlot>| async move {
             anyhow::ensure!(has_failed.replace(true), "{name} cannot reach the mail server");
-            println!("{name} sends the report of {}", humantime::format_rfc3339_millis(due));
-            sent.borrow_mut().push(due);
+            println!("{name} sends the report of {}", humantime::format_rfc3339_millis(slot.due()));
+            sent.borrow_mut().push(slot.due());
             if sent.borrow().len() == REPORTS {
                 shutdown.cancel();
             }
             Ok(())
         };
-        session.once("examples/report").every(PERIOD, shutdown.clone(), report).await?;
+        session.once("examples/report").claim_every(PERIOD)?.run(shutdown.clone(), report).await?;
         session.close().await
     };
     tokio::try_join!(replica("api-1"), replica("api-2"), replica("api-3"))?;

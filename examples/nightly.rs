@@ -5,8 +5,10 @@
 //! ETCD_ENDPOINTS=localhost:2379 cargo run --example nightly
 //! ```
 
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::Duration;
 
+use tenure::ScheduledSlot;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -16,13 +18,13 @@ async fn main() -> anyhow::Result<()> {
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = tenure::Session::connect(endpoints).await?;
     let day = Duration::from_secs(24 * 60 * 60);
-    let ran = session.once("report").every(day, shutdown()?, report).await;
+    let ran = session.once("report").claim_every(day)?.run(shutdown()?, report).await;
     session.close().await?;
     Ok(ran?)
 }
 
-async fn report(due: SystemTime) -> anyhow::Result<()> {
-    println!("sending the report that was due {:.0?} ago", due.elapsed()?);
+async fn report(slot: Arc<ScheduledSlot>) -> anyhow::Result<()> {
+    println!("sending the report of {}, fenced by {}", slot.id(), slot.token());
     Ok(())
 }
 

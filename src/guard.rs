@@ -2,6 +2,7 @@
 
 pub(crate) mod fenced;
 mod lost;
+pub(crate) mod runner;
 mod shared;
 
 use std::fmt;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::clock::{Deadline, Moment};
-use crate::engine::messages::{Deletion, HandOver};
+use crate::engine::messages::HandOver;
 use crate::error::{Loss, Result};
 use crate::session::Session;
 use crate::session::driver::claim::Claim;
@@ -166,19 +167,10 @@ impl Guard {
     ///
     /// Dropping this future also drops `future`. You still hold the lock.
     pub async fn run<F: Future>(&self, future: F) -> Result<F::Output, Loss> {
-        match run_until(&self.session, self.ended(), future).await {
+        match runner::while_held(slice::from_ref(self), future).await {
             Some(output) => Ok(output),
             None => Err(self.lost().await),
         }
-    }
-
-    /// Does the same for new work, which begins once renewals are acknowledged.
-    pub(crate) async fn begin<F: Future>(&self, work: impl FnOnce() -> F) -> Result<F::Output, Loss> {
-        self.run(async {
-            self.session.core().safe().await;
-            work().await
-        })
-        .await
     }
 
     /// Asks etcd whether you hold the lock.
@@ -262,14 +254,18 @@ impl Guard {
         if !self.leave() {
             return Ok(());
         }
-        let core = self.session.core();
+        self.confirmation().await
+    }
+
+    /// Waits until etcd has confirmed the release of a hold that was released.
+    pub(crate) async fn confirmation(&self) -> Result<()> {
         let place = self.place();
         place.wait(Status::has_left).await;
-        if place.status().deletion == Some(Deletion::Confirmed) {
+        if place.status().is_release_confirmed() {
             return Ok(());
         }
         let gone = Moment::now();
-        core.doubt_lease();
+        self.session.core().doubt_lease();
         Err(Box::pin(place.until(|| place.lease.explain(gone))).await.into())
     }
 
@@ -336,20 +332,4 @@ impl fmt::Debug for Guard {
             .field("deadline", &self.deadline())
             .finish_non_exhaustive()
     }
-}
-
-/// Runs `future` until it completes or `ended` does. Closing the session waits until `future` is dropped.
-pub(crate) async fn run_until<F: Future>(
-    session: &Session,
-    ended: impl Future<Output = ()>,
-    future: F,
-) -> Option<F::Output> {
-    let running = session.core().runs.token();
-    let output = tokio::select! {
-        biased;
-        () = ended => None,
-        output = future => Some(output),
-    };
-    drop(running);
-    output
 }

@@ -27,6 +27,9 @@ pub mod errors {}
 #[doc = include_str!("guide/outages.md")]
 pub mod outages {}
 
+#[doc = include_str!("guide/jobs.md")]
+pub mod jobs {}
+
 #[doc = include_str!("guide/partitions.md")]
 pub mod partitions {}
 

@@ -98,6 +98,7 @@
 //! | [`guide::fencing`] | How do etcd, SQL databases and object stores refuse late writes? |
 //! | [`guide::errors`] | Which errors are worth a retry? |
 //! | [`guide::outages`] | etcd was away: may I keep my state? |
+//! | [`guide::jobs`] | How does one replica run a job each hour, and what if it fails? |
 //! | [`guide::partitions`] | How do replicas share work that is too much for one leader? |
 //! | [`guide::direct`] | How do I hand a lock over faster than etcd commits? |
 //! | [`guide::connecting`] | How do I name etcd's members, use certificates and passwords, and move a cluster? |
@@ -152,7 +153,7 @@ pub use guard::{Guard, Lost};
 pub use kind::Kind;
 pub use lock::{Grant, MultiGuard, Mutex, ReentrantMutex, RwLock, Semaphore, Ticket};
 pub use numbers::{Number, NumberPool};
-pub use once::{Once, Schedule, Slot};
+pub use once::{Once, Schedule, ScheduledSlot, Slot};
 pub use partitions::{Assignment, Partition, Partitions};
 pub use queue::waiter::Waiter;
 pub use registration::Registration;

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{Error, Result};
 use crate::guard::Guard;
+use crate::guard::runner::Runner;
 use crate::lock::Mutex;
-use crate::lock::queue_handle::ANSWER;
 use crate::name::Name;
 use crate::retry;
 use crate::session::Session;
@@ -136,7 +136,7 @@ impl NumberPool {
     pub async fn try_take_for(&self, limit: Duration) -> Result<Option<Number>> {
         self.check()?;
         let begun = Instant::now();
-        let mut number = timeout(limit.max(ANSWER), self.find()).await.unwrap_or(Err(Error::Unknown))?;
+        let mut number = self.waiters.queue.answer_within(limit, || self.find()).await?;
         if let (None, Some(remaining)) = (&number, limit.checked_sub(begun.elapsed())) {
             number = timeout(remaining, self.wait()).await.ok().transpose()?;
         }
@@ -193,8 +193,10 @@ impl NumberPool {
 
     /// Takes a number if one is free and nobody waits. A try fails only if somebody else has succeeded.
     async fn find(&self) -> Result<Option<Number>> {
-        let (name, session) = (self.waiters.queue.name()?, self.waiters.session());
-        let (prefix, all) = (name.prefix(), &GetOptions::new().with_prefix().with_keys_only());
+        let name = self.waiters.queue.name()?;
+        let session = self.waiters.session();
+        let prefix = name.prefix();
+        let all = &GetOptions::new().with_prefix().with_keys_only();
         let mut order = order_of(session.identity());
         loop {
             let pool = session.core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await }).await?;
@@ -227,7 +229,8 @@ impl NumberPool {
 
     /// Takes the next number that becomes free.
     async fn watch(&self) -> Result<Number> {
-        let (name, session) = (self.waiters.queue.name()?, self.waiters.session());
+        let name = self.waiters.queue.name()?;
+        let session = self.waiters.session();
         let mut pool = ListWatch::over_prefix(session.core(), name.prefix().to_owned());
         let mut delays = retry::delays();
         loop {
@@ -315,9 +318,7 @@ impl Number {
 
     /// Runs `work` while the number is held, and releases it.
     async fn spend<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
-        let output = self.begin(|| work(&self)).await?;
-        self.unlock().await?;
-        Ok(output)
+        Runner::under(&self).with(async { work(&self).await }).await
     }
 }
 

@@ -9,15 +9,18 @@ mod slot;
 mod times;
 
 use std::any::type_name;
+use std::convert::Infallible;
 use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-pub use self::schedule::Schedule;
+pub use self::schedule::{Schedule, ScheduledSlot};
 pub use self::slot::Slot;
 use self::slot::{Counts, until_answered};
 use crate::error::{Error, Result};
+use crate::guard::Guard;
+use crate::guard::runner::{Runner, after_work};
 use crate::lock::Mutex;
 use crate::owner::lease_of;
 use crate::session::Session;
@@ -26,20 +29,24 @@ use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
 /// Where the records lie, beside the queue.
 const ROOM: &str = "once";
 
+/// The warning for work that has finished, if etcd does not answer afterwards.
+const UNRECORDED: &str = "etcd has not confirmed the record of a slot: another replica may run it again";
+
 /// How long a slot is remembered by default.
 const KEEP: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A job that one replica runs for each slot: cron for services with several replicas.
 ///
-/// For a job that is due at certain times, every replica calls [`every`](Self::every) or [`at`](Self::at). If you name
-/// the slots yourself, every replica calls [`try_run`](Self::try_run) with the same slot. One of them runs the work. The
+/// For a job that is due at certain times, every replica [runs](Schedule::run) the same [`Schedule`]. If you name the
+/// slots yourself, every replica calls [`try_run`](Self::try_run) with the same slot. One of them runs the work. The
 /// others wait until it has ended, and run the work themselves if it failed, or if its replica crashed.
+/// [The guide](crate::guide::jobs) has the rules.
 ///
 /// The job is locked by the [`Mutex`] of the same name while it runs: no two slots of a job run at once, `tenure show`
 /// tells which replica runs it, and if you lock that mutex yourself, the job does not run.
 ///
 /// Work that was interrupted may have been done in part, and then runs again. So [fence](crate::guide::fencing) every
-/// write that must not happen twice: [`claim`](Self::claim) gives you the guard for that.
+/// write that must not happen twice: [`Schedule::run`] and [`claim`](Self::claim) give you the guard for that.
 ///
 /// # Examples
 ///
@@ -100,11 +107,18 @@ impl Once {
     ///
     /// If the work returns an `Err`, the slot is left to another replica, or to the next call.
     ///
+    /// If the work has succeeded, and etcd does not confirm the record before the deadline, you still get the output.
+    /// The crate then logs a warning, because another replica may run the slot again.
+    ///
     /// # Errors
     ///
-    /// As [`Mutex::lock`]. [`Error::Lost`] if the lock was lost before the run was recorded: the work was dropped, or
-    /// has ended, and another replica may run it again, unless you chose [`at_most_once`](Self::at_most_once).
-    /// The inner `Err` is the error of the work.
+    /// As [`Mutex::lock`]. [`Error::Lost`] if the lock was lost before the work had finished, or if etcd refuses the
+    /// record because the hold has ended. Another replica may then run the slot again, unless you chose
+    /// [`at_most_once`](Self::at_most_once). The inner `Err` is the error of the work.
+    ///
+    /// # Panics
+    ///
+    /// If the work panics. The job is unlocked first, and the slot is left to others.
     ///
     /// # Cancel safety
     ///
@@ -115,16 +129,13 @@ impl Once {
         Fut: Future<Output = Result<T, E>>,
     {
         let Some(slot) = self.claim(slot).await? else { return Ok(Ok(None)) };
-        match slot.begin(work).await? {
-            Ok(output) => {
-                slot.done().await?;
-                Ok(Ok(Some(output)))
-            }
-            Err(error) => {
-                drop(slot);
-                Ok(Err(error))
-            }
-        }
+        let runner = Runner::under(&slot);
+        let output = match runner.complete(async { work().await }).await? {
+            Ok(output) => output,
+            Err(error) => return Ok(Err(error)),
+        };
+        after_work(&slot, slot.finish(), UNRECORDED).await?;
+        Ok(Ok(Some(output)))
     }
 
     /// Does the same as [`try_run`](Self::try_run), for work that cannot fail.
@@ -143,14 +154,21 @@ impl Once {
         F: FnOnce() -> Fut,
         Fut: Future,
     {
-        let Some(slot) = self.claim(slot).await? else { return Ok(None) };
-        let output = slot.begin(work).await?;
-        if is_result::<Fut::Output>() {
-            let (name, slot) = (slot.name(), slot.id());
-            tracing::warn!(name, slot, "`run` records a slot as done even if its work returns an `Err`: use `try_run`");
-        }
-        slot.done().await?;
-        Ok(Some(output))
+        let slot = slot.as_ref();
+        let work = || async {
+            let output = work().await;
+            if is_result::<Fut::Output>() {
+                let name = self.mutex.name();
+                tracing::warn!(
+                    name,
+                    slot,
+                    "`run` records a slot as done even if its work returns an `Err`: use `try_run`"
+                );
+            }
+            Ok::<_, Infallible>(output)
+        };
+        let Ok(output) = self.try_run(slot, work).await?;
+        Ok(output)
     }
 
     /// Locks the job for a slot that has not run yet: for work that needs the guard. `None` means that the slot has run
@@ -166,7 +184,7 @@ impl Once {
     /// up.
     pub async fn claim(&self, slot: impl AsRef<str>) -> Result<Option<Slot>> {
         let slot = slot.as_ref();
-        let claimed = self.lock(slot, self.keep.unwrap_or(KEEP)).await?;
+        let claimed = self.lock(slot).await?;
         if claimed.is_none() {
             tracing::info!(name = self.mutex.name(), slot, "the slot has run before, and is skipped");
         }
@@ -183,7 +201,8 @@ impl Once {
     ///
     /// If you drop the future after its first poll, the slot may or may not be forgotten.
     pub async fn forget(&self, slot: impl AsRef<str>) -> Result<bool> {
-        let (key, session) = (self.key(ROOM, slot.as_ref())?, self.mutex.session());
+        let key = self.key(ROOM, slot.as_ref())?;
+        let session = self.mutex.session();
         let Some(record) = self.record(&key).await? else { return Ok(false) };
         let unchanged = Compare::mod_revision(&*key, CompareOp::Equal, record.mod_revision());
         session.core().write_once(&Txn::new().when([unchanged]).and_then([TxnOp::delete(key, None)])).await?;
@@ -193,27 +212,40 @@ impl Once {
         Ok(true)
     }
 
-    /// Locks the job unless the slot has run. Its record will be kept for `keep`.
-    async fn lock(&self, slot: &str, keep: Duration) -> Result<Option<Slot>> {
-        let record = self.key(ROOM, slot)?;
-        // Without an answer, the lock waits for etcd.
-        if matches!(self.record(&record).await, Ok(Some(_))) {
+    /// Locks the job unless the slot has run.
+    async fn lock(&self, slot: &str) -> Result<Option<Slot>> {
+        if self.is_known_as_done(slot).await? {
             return Ok(None);
         }
-        let guard = loop {
+        loop {
             let guard = self.mutex.lock().await?;
-            match guard.run(until_answered(|| self.record(&record))).await {
-                Ok(Ok(None)) => break guard,
-                Ok(Ok(Some(_))) => return Ok(None),
-                Ok(Err(error)) => return Err(error),
-                Err(loss) => tracing::debug!(record, %loss, "the lock of a job was lost before it began"),
+            match self.is_done(&guard, slot).await {
+                Ok(true) => return Ok(None),
+                Ok(false) => return self.open(guard, slot, self.keep.unwrap_or(KEEP)).await.map(Some),
+                Err(Error::Lost(loss)) => tracing::debug!(slot, %loss, "the lock of a job was lost before it began"),
+                Err(error) => return Err(error),
             }
-        };
-        let slot = Slot { guard, id: slot.to_owned(), record, keep, counts: self.counts };
+        }
+    }
+
+    /// Reads the record without the lock, which saves the wait for it. Returns false if etcd does not answer.
+    async fn is_known_as_done(&self, slot: &str) -> Result<bool> {
+        Ok(matches!(self.record(&self.key(ROOM, slot)?).await, Ok(Some(_))))
+    }
+
+    /// Reads the record under the job's lock.
+    async fn is_done(&self, guard: &Guard, slot: &str) -> Result<bool> {
+        let record = self.key(ROOM, slot)?;
+        Ok(guard.run(until_answered(|| self.record(&record))).await??.is_some())
+    }
+
+    /// Turns the guard of the job's lock into a slot that has not run. Its record will be kept for `keep`.
+    async fn open(&self, guard: Guard, slot: &str, keep: Duration) -> Result<Slot> {
+        let slot = Slot { guard, id: slot.to_owned(), record: self.key(ROOM, slot)?, keep, counts: self.counts };
         if self.counts == Counts::FromStart {
             slot.write(&slot.record).await?;
         }
-        Ok(Some(slot))
+        Ok(slot)
     }
 
     /// Returns the key of `slot` in one of the rooms beside the queue.

@@ -8,6 +8,7 @@
 
 mod assignment;
 mod partition;
+mod turns;
 mod view;
 
 use std::collections::HashMap;
@@ -17,12 +18,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::timeout;
+use tokio::task::unconstrained;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::partition::Partition;
-use self::partition::{Ended, Replica, Slot};
+use self::partition::{Ended, Replica, Wanted};
+use self::turns::Turns;
 pub use self::view::Assignment;
 use self::view::{View, Views};
 use crate::error::{Error, Result};
@@ -30,6 +34,9 @@ use crate::group::Group;
 use crate::retry::{self, Delays};
 use crate::session::Session;
 use etcd_client::GetOptions;
+
+/// The largest number of partitions. Each costs every replica some memory, and every decision some time.
+const MAX_COUNT: u32 = 100_000;
 
 /// Work that is divided into a fixed number of partitions. The running replicas share them evenly.
 ///
@@ -130,13 +137,13 @@ impl Partitions {
     ///
     /// At shutdown, the replica stays in the group until its work has ended.
     ///
-    /// All work runs in this one future, so it is concurrent but not parallel. Spawn tasks for work that needs much
-    /// processor time, and let them watch `ending`.
+    /// All work runs in this one future, so it is concurrent but not parallel. Busy partitions take turns. Spawn tasks
+    /// for work that needs much processor time, and let them watch `ending`.
     ///
     /// # Errors
     ///
-    /// - [`Error::CapacityMismatch`] if an earlier replica has another number of partitions.
-    /// - [`Error::InvalidOption`] if the number is 0, and [`Error::InvalidName`].
+    /// - [`Error::CapacityMismatch`] if the oldest replica has another number of partitions.
+    /// - [`Error::InvalidOption`] if the number is 0 or above 100,000, and [`Error::InvalidName`].
     /// - [`Error::Closed`] if the session is closed before `shutdown`.
     /// - [`Error::Etcd`] if etcd refuses, for example because of a missing permission.
     ///
@@ -151,19 +158,24 @@ impl Partitions {
         Fut: Future<Output = ()>,
     {
         self.check()?;
-        let (value, weight, count) = (value.into(), Some(self.weight), Some(self.count));
+        let value = value.into();
         let member = tokio::select! {
             biased;
             () = shutdown.cancelled() => return Ok(()),
-            member = self.group.join_with(value.clone(), weight, count) => member?,
+            member = self.group.join_with(value.clone(), Some(self.weight), Some(self.count)) => member?,
         };
         let session = self.session().clone();
         let number = member.own.number().expect("a member's key has a number");
-        let replica =
-            Replica { session: session.clone(), name: self.name().to_owned(), member: number, grace: self.grace };
+        let replica = Replica {
+            session: session.clone(),
+            name: self.name().to_owned(),
+            member: number,
+            grace: self.grace,
+            turns: Turns::default(),
+        };
         let work = Mutex::new(work);
         let mut running = FuturesUnordered::new();
-        let mut slots: HashMap<usize, Arc<Slot>> = HashMap::new();
+        let mut wanted: HashMap<usize, Arc<Wanted>> = HashMap::new();
         let mut pauses: HashMap<usize, Delays> = HashMap::new();
         let mut views = Views::new(session.core(), self.group.queue.name()?, self.count);
         let ended = loop {
@@ -172,53 +184,65 @@ impl Partitions {
                 () = shutdown.cancelled() => break Ok(()),
                 () = session.core().closing() => break Err(Error::Closed),
                 Some((partition, ended)) = running.next() => {
-                    slots.remove(&partition);
+                    wanted.remove(&partition);
                     match ended {
-                        Ok(Ended::TooSoon) => drop(pauses.entry(partition).or_insert_with(retry::delays)),
-                        Ok(Ended::InGoodOrder) => drop(pauses.remove(&partition)),
+                        Ok(Ended::TooSoon) => {
+                            pauses.entry(partition).or_insert_with(retry::delays);
+                        }
+                        Ok(Ended::InGoodOrder) => {
+                            pauses.remove(&partition);
+                        }
                         Err(error) => break Err(error),
                     }
                     // What was seen before does not tell whose it is now.
                     views.read_again();
                     continue;
                 }
-                view = views.next() => match view {
+                // Busy work has used up the budget by now.
+                view = unconstrained(views.next()) => match view {
                     Ok(view) => view,
                     Err(error) => break Err(error),
                 },
             };
             // A member whose key is gone for a moment stays with what it has.
             let Some(me) = view.find((session.lease_id(), number)) else { continue };
-            if let Err(error) = view.check_count(me, self.count) {
+            if let Err(error) = view.check_count(self.count) {
                 break Err(error);
             }
-            for (partition, assigned) in view.assigned().into_iter().enumerate() {
-                match slots.get(&partition) {
+            for (index, assigned) in (0..).zip(view.assigned()) {
+                let partition = index as usize;
+                match wanted.get(&partition) {
                     None if assigned == Some(me) => {
-                        let slot = Arc::new(Slot::default());
-                        slots.insert(partition, slot.clone());
+                        let ours = wanted.entry(partition).or_default().clone();
                         let pause = pauses.get_mut(&partition).map(Delays::next).unwrap_or_default();
-                        running.push(replica.serve(partition, slot, pause, &work));
+                        running.push(replica.serve(index, ours, pause, &work).map(move |ended| (partition, ended)));
                     }
-                    Some(slot) if assigned != Some(me) => {
-                        let waits = !slot.holds.load(Ordering::Relaxed);
+                    Some(ours) if assigned != Some(me) => {
+                        let waits = !ours.holds.load(Ordering::Relaxed);
                         if waits || view.newest(partition).is_some_and(|newest| newest != me) {
-                            slot.stop.cancel();
+                            ours.stop.cancel();
                         }
                     }
                     _ => {}
                 }
             }
         };
-        slots.values().for_each(|slot| slot.stop.cancel());
+        for ours in wanted.values() {
+            ours.stop.cancel();
+        }
+        // Renewals move the deadline, also while etcd refuses everything else.
+        let overdue = sleep(session.deadline().remaining().saturating_add(self.grace));
         // The others can ask for its partitions at once. The group is empty only when all work has ended.
-        let mut working = pin!(running.for_each(async |_| ()));
+        let mut working = pin!(async { while running.next().await.is_some() {} });
         tokio::select! {
             biased;
             _ = member.give_up_share(&value) => working.await,
             () = &mut working => {}
         }
-        let _ = timeout(session.deadline().remaining(), member.leave()).await;
+        tokio::select! {
+            _ = timeout(session.deadline().remaining(), member.leave()) => {}
+            () = overdue => {}
+        }
         ended
     }
 
@@ -226,18 +250,18 @@ impl Partitions {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::InvalidOption`] if the number of partitions is 0, and an error if etcd does not
-    /// answer.
+    /// [`Error::InvalidName`], [`Error::InvalidOption`] if the number of partitions is 0 or above 100,000, and an error
+    /// if etcd does not answer.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe. Dropping the future has no effect.
     pub async fn assignment(&self) -> Result<Vec<Assignment>> {
         self.check()?;
-        let (name, core) = (self.group.queue.name()?, self.session().core());
+        let name = self.group.queue.name()?;
+        let core = self.session().core();
         let prefix = name.prefix();
-        let all = GetOptions::new().with_prefix();
-        let all = &all;
+        let all = &GetOptions::new().with_prefix();
         let mut found = core.read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await }).await?;
         let view = View::new(&name, self.count, found.take_kvs());
         let assignments = (0..self.count).zip(0..).map(|(index, partition)| {
@@ -251,8 +275,8 @@ impl Partitions {
 
     fn check(&self) -> Result<()> {
         self.group.queue.name()?;
-        if self.count == 0 {
-            let reason = "there must be one at least".to_owned();
+        if !(1..=MAX_COUNT).contains(&self.count) {
+            let reason = format!("there must be one at least, and {MAX_COUNT} at most, but there are {}", self.count);
             return Err(Error::InvalidOption { option: "partitions", reason });
         }
         Ok(())

@@ -1,31 +1,16 @@
 //! Leading for as long as a service lives.
 
-use std::any::Any;
 use std::future::Future;
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::shared::Shared;
 use super::{Election, Leadership};
 use crate::error::{Error, Loss, Result};
+use crate::guard::runner::{Runner, WorkEnd};
 use crate::retry;
-
-/// How the work of a term ended.
-enum Work<T> {
-    /// It was dropped: the term was lost, or the work did not end within the grace period.
-    Dropped,
-    /// It returned by itself.
-    Finished(T),
-    /// It returned after `ending` had fired.
-    Heeded(T),
-    Panicked(String),
-}
 
 impl Election {
     /// Returns the present term if a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone leads,
@@ -106,7 +91,7 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = ()>,
     {
-        self.lead_until(value.into(), shutdown, work, |_| None).await.map(|_: Option<()>| ())
+        self.lead_until(value.into(), shutdown, work, |_, _| None::<Result<()>>).await.map(drop)
     }
 
     /// Campaigns, and leads until the work is finished or fails, or until `shutdown` is cancelled.
@@ -139,7 +124,8 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// As [`run`](Self::run). The inner `Err` is the error of the work.
+    /// As [`run`](Self::run). The inner `Err` is the error of the work. [`Error::Lost`] if the work has returned `Ok`,
+    /// but the term turns out to have ended before. If etcd only fails to confirm the resignation, that is no error.
     ///
     /// # Cancel safety
     ///
@@ -154,10 +140,10 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
-        let last = |work: Work<Fut::Output>| match work {
-            Work::Finished(result) => Some(result),
-            Work::Heeded(result) => result.is_err().then_some(result),
-            Work::Dropped | Work::Panicked(_) => None,
+        let last = |outcome, resigned: Result<()>| match outcome {
+            WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => Some(Ok(Err(error))),
+            WorkEnd::Finished(Ok(())) => Some(resigned.map(Ok)),
+            WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped | WorkEnd::Panicked(_) => None,
         };
         Ok(self.lead_until(value.into(), shutdown, work, last).await?.unwrap_or(Ok(())))
     }
@@ -184,37 +170,36 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if the leadership was lost before the replica could resign. The term has ended in this case,
-    /// too.
+    /// [`Error::Lost`] if the leadership was lost before the replica could resign, or if etcd does not confirm before the
+    /// deadline. The term has ended in these cases, too.
     ///
     /// # Cancel safety
     ///
     /// If you drop the future after its first poll, the term still ends.
     pub async fn step_down(&self) -> Result<bool> {
-        let mut current = self.shared.term.subscribe();
         let Some(term) = self.term() else { return Ok(false) };
         term.ending.cancel();
-        let this = Arc::downgrade(&term);
-        let _ = current.wait_for(|term| !term.ptr_eq(&this)).await;
         match term.lost().await {
-            Loss::Released => Ok(true),
+            Loss::Released => term.confirmation().await.map(|()| true),
             loss => Err(loss.into()),
         }
     }
 
-    /// Leads again and again, until `shutdown` fires, or `last` makes a result of how the work ended.
+    /// Leads again and again, until `shutdown` fires or `last` returns a result. After each term, `last` gets the outcome
+    /// of the work and that of the resignation.
     async fn lead_until<F, Fut, R>(
         &self,
         value: Vec<u8>,
         shutdown: CancellationToken,
         mut work: F,
-        last: impl Fn(Work<Fut::Output>) -> Option<R>,
+        last: impl Fn(WorkEnd<Fut::Output>, Result<()>) -> Option<Result<R>>,
     ) -> Result<Option<R>>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future,
     {
-        let ttl = self.queue.session().ttl();
+        let session = self.queue.session();
+        let ttl = session.ttl();
         let mut pauses = retry::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
         loop {
@@ -224,28 +209,15 @@ impl Election {
                 term = self.campaign(value.clone()) => Arc::new(term?),
                 never = self.preference.announce(&self.queue, probation) => match never {},
             };
-            // Its work would have to end at once. The term waits for the renewals, and is not given up.
-            tokio::select! {
-                () = shutdown.cancelled() => {}
-                () = term.ended() => {}
-                () = self.queue.session().core().safe() => {}
-            }
             let elected = Instant::now();
-            let term = RunningTerm::begin(term, &self.shared);
-            if shutdown.is_cancelled() {
-                term.resign().await;
-                return Ok(None);
+            let (outcome, resigned) = self.lead(term, &shutdown, &mut work).await;
+            if let WorkEnd::Panicked(panic) = outcome {
+                let message = panic.message();
+                tracing::error!(name = self.name(), message, "the work of a leader has panicked");
+                return Err(Error::Panicked { message });
             }
-            let ended = match self.lead(&term.leadership, &shutdown, &mut work).await {
-                Work::Panicked(message) => {
-                    tracing::error!(name = self.name(), message, "the work of a leader has panicked");
-                    Err(Error::Panicked { message })
-                }
-                ended => Ok(last(ended)),
-            };
-            term.resign().await;
-            if let Some(result) = ended? {
-                return Ok(Some(result));
+            if let Some(result) = last(outcome, resigned) {
+                return result.map(Some);
             }
             probation = self.preference.next_probation(probation, elected.elapsed());
             if elected.elapsed() >= ttl {
@@ -253,90 +225,47 @@ impl Election {
                 continue;
             }
             tokio::select! {
-                () = shutdown.cancelled() => return Ok(None),
+                () = shutdown.cancelled() => {}
+                () = session.core().closing() => {}
                 () = sleep(pauses.next()) => {}
             }
         }
     }
 
-    /// Runs the work of one term; when this returns, it is dropped.
+    /// Runs the work of one term, and resigns.
     async fn lead<F, Fut>(
         &self,
-        term: &Arc<Leadership>,
+        term: Arc<Leadership>,
         shutdown: &CancellationToken,
         work: &mut F,
-    ) -> Work<Fut::Output>
+    ) -> (WorkEnd<Fut::Output>, Result<()>)
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future,
     {
-        let _running = self.queue.session().core().runs.token();
-        let ending = async {
+        tracing::info!(name = term.name(), token = %term.token(), "elected");
+        let stop = async {
             tokio::select! {
-                () = shutdown.cancelled() => term.ending.cancel(),
-                () = self.preference.outranked(&self.queue, term) => term.ending.cancel(),
-                () = term.ending.cancelled() => {}
+                () = shutdown.cancelled() => {}
+                () = self.preference.outranked(&self.queue, &term) => {}
             }
-            sleep(self.grace).await;
         };
-        // What a panic leaves half-done is dropped with the work.
-        let work = pin!(AssertUnwindSafe(async { work(term.clone()).await }).catch_unwind());
-        let ended = tokio::select! {
-            biased;
-            () = term.ended() => Work::Dropped,
-            () = ending => Work::Dropped,
-            output = work => match output {
-                Ok(output) if term.ending.is_cancelled() => Work::Heeded(output),
-                Ok(output) => Work::Finished(output),
-                Err(panic) => Work::Panicked(message(&*panic)),
-            },
+        let work = async {
+            self.shared.term.send_replace(Arc::downgrade(&term));
+            work(term.clone()).await
         };
-        term.ending.cancel();
-        ended
-    }
-}
-
-/// What a panic says.
-fn message(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic without a message".to_owned())
-}
-
-/// The term of a `run`: ended with it, though others may still refer to it.
-struct RunningTerm<'a> {
-    leadership: Arc<Leadership>,
-    shared: &'a Shared,
-}
-
-impl<'a> RunningTerm<'a> {
-    fn begin(leadership: Arc<Leadership>, shared: &'a Shared) -> Self {
-        tracing::info!(name = leadership.name(), token = %leadership.token(), "elected");
-        shared.term.send_replace(Arc::downgrade(&leadership));
-        Self { leadership, shared }
-    }
-
-    async fn resign(self) {
-        let term = &self.leadership;
-        match term.release().await {
+        let runner = Runner::under(&term).ending(&term.ending).grace(self.grace);
+        let outcome = runner.run(stop, work).await;
+        match runner.release().await {
+            // The work may have handed the leadership over.
             Ok(()) | Err(Error::Lost(Loss::Released)) => {
                 tracing::info!(name = term.name(), token = %term.token(), "resigned");
+                (outcome, Ok(()))
             }
-            Err(error) => tracing::warn!(name = term.name(), token = %term.token(), %error, "the term has ended"),
+            Err(error) => {
+                tracing::warn!(name = term.name(), token = %term.token(), %error, "the term has ended");
+                (outcome, Err(error))
+            }
         }
-    }
-}
-
-impl Drop for RunningTerm<'_> {
-    fn drop(&mut self) {
-        self.leadership.ending.cancel();
-        self.leadership.abandon();
-        let this = Arc::downgrade(&self.leadership);
-        self.shared.term.send_if_modified(|term| {
-            let is_this = term.ptr_eq(&this);
-            if is_this {
-                *term = Weak::new();
-            }
-            is_this
-        });
     }
 }

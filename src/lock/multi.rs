@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::mem::take;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::clock::Deadline;
-use crate::error::{Error, Loss, Result};
-use crate::guard::{self, Guard, Lost, any, fenced};
+use crate::error::{Error, Loss, Result, code};
+use crate::guard::runner::{Runner, while_held};
+use crate::guard::{Guard, Lost, any, fenced};
 use crate::lock::mutex::Mutex;
 use crate::lock::queue_handle::ANSWER;
 use crate::session::Session;
@@ -38,7 +40,7 @@ use etcd_client::{Compare, Txn, TxnResponse};
 /// # }
 /// ```
 ///
-/// `cargo run --example transfer` moves money between accounts.
+/// `cargo run --example lock_all` moves money between accounts.
 #[derive(Debug)]
 #[must_use = "guards that are dropped at once release their holds at once"]
 pub struct MultiGuard {
@@ -48,7 +50,7 @@ pub struct MultiGuard {
 
 /// How long to wait for all of them.
 #[derive(Clone, Copy)]
-enum Wait {
+enum WaitForAll {
     Patiently,
     Not,
     Until(Instant),
@@ -73,7 +75,7 @@ impl Session {
     pub async fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<MultiGuard> {
         let mutexes = self.mutexes(names)?;
         loop {
-            match gather(&mutexes, Wait::Patiently).await {
+            match gather(&mutexes, WaitForAll::Patiently, &mut Vec::new()).await {
                 Ok(Some(guards)) => return Ok(guards),
                 Ok(None) => unreachable!("nobody gives up"),
                 Err(Error::Lost(Loss::Closed)) => return Err(Error::Closed),
@@ -99,7 +101,7 @@ impl Session {
     ///
     /// If you drop the future, locks that it has already acquired are released in the background.
     pub async fn try_lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Option<MultiGuard>> {
-        gather(&self.mutexes(names)?, Wait::Not).await
+        gather(&self.mutexes(names)?, WaitForAll::Not, &mut Vec::new()).await
     }
 
     /// Locks the mutexes with all these names, and waits for at most `limit` in total. Returns `None` if they were not
@@ -110,7 +112,8 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error.
+    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error. Each lock takes one
+    /// request: if nobody was in the way, and the limit is too short for all these requests, you get [`Error::Etcd`].
     ///
     /// # Cancel safety
     ///
@@ -120,11 +123,22 @@ impl Session {
         names: impl IntoIterator<Item = impl AsRef<str>>,
         limit: Duration,
     ) -> Result<Option<MultiGuard>> {
-        let (mutexes, until) = (self.mutexes(names)?, Instant::now().checked_add(limit));
-        let gathering = gather(&mutexes, until.map_or(Wait::Patiently, Wait::Until));
-        // The limit of the last lock comes first, and knows more.
+        let mutexes = self.mutexes(names)?;
+        let wait = Instant::now().checked_add(limit).map_or(WaitForAll::Patiently, WaitForAll::Until);
+        // The limit of the lock that it waits for comes first, and knows more.
         let most = limit.max(ANSWER).saturating_add(Duration::from_millis(20));
-        timeout(most, gathering).await.unwrap_or(Err(Error::Unknown))
+        let mut guards = Vec::new();
+        let gathered = timeout(most, gather(&mutexes, wait, &mut guards)).await;
+        match gathered {
+            Ok(gathered) => gathered,
+            Err(_) if guards.is_empty() => Err(Error::Unknown),
+            // A lock that was not free has used up the time for the others.
+            Err(_) if guards.iter().any(|guard| guard.place().status().cause.is_some()) => Ok(None),
+            Err(_) => {
+                let said = format!("the time limit has passed after {} of {} locks", guards.len(), mutexes.len());
+                Err(Error::told(code::UNAVAILABLE, &said))
+            }
+        }
     }
 
     /// Locks the mutexes with all these names, runs `work`, and unlocks them, as [`Mutex::with`] does for one.
@@ -200,22 +214,21 @@ impl Session {
     }
 }
 
-/// Locks all of them, or releases those that it has locked.
-async fn gather(mutexes: &[Mutex], wait: Wait) -> Result<Option<MultiGuard>> {
-    let mut guards = Vec::with_capacity(mutexes.len());
+/// Locks one after the other. Until it has them all, their guards are in `guards`.
+async fn gather(mutexes: &[Mutex], wait: WaitForAll, guards: &mut Vec<Guard>) -> Result<Option<MultiGuard>> {
     for mutex in mutexes {
         // The end of a hold is known before its reason.
         let ended = any(guards.iter().map(|guard: &Guard| Box::pin(guard.ended())).collect());
         let lock = async {
             match wait {
-                Wait::Patiently => mutex.lock().await.map(Some),
-                Wait::Not => mutex.try_lock().await,
-                Wait::Until(until) => mutex.try_lock_for(until.saturating_duration_since(Instant::now())).await,
+                WaitForAll::Patiently => mutex.lock().await.map(Some),
+                WaitForAll::Not => mutex.try_lock().await,
+                WaitForAll::Until(until) => mutex.try_lock_for(until.saturating_duration_since(Instant::now())).await,
             }
         };
         let guard = tokio::select! {
             biased;
-            () = ended => return Err(Lost::of(&guards).await.into()),
+            () = ended => return Err(Lost::of(guards).await.into()),
             guard = lock => guard?,
         };
         match guard {
@@ -223,7 +236,7 @@ async fn gather(mutexes: &[Mutex], wait: Wait) -> Result<Option<MultiGuard>> {
             None => return Ok(None),
         }
     }
-    Ok(Some(MultiGuard { guards }))
+    Ok(Some(MultiGuard { guards: take(guards) }))
 }
 
 impl MultiGuard {
@@ -259,8 +272,7 @@ impl MultiGuard {
     ///
     /// Dropping this future also drops `future`. You still hold the locks.
     pub async fn run<F: Future>(&self, future: F) -> Result<F::Output, Loss> {
-        let ended = any(self.guards.iter().map(|guard| Box::pin(guard.ended())).collect());
-        match guard::run_until(self.guards[0].session(), ended, future).await {
+        match while_held(&self.guards, future).await {
             Some(output) => Ok(output),
             None => Err(self.lost().await),
         }
@@ -268,13 +280,7 @@ impl MultiGuard {
 
     /// Runs `work` while all locks are held, and releases them.
     async fn with<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
-        let work = async {
-            self.guards[0].session().core().safe().await;
-            work(&self).await
-        };
-        let output = self.run(work).await?;
-        self.unlock().await?;
-        Ok(output)
+        Runner::under_all(&self.guards).with(async { work(&self).await }).await
     }
 
     /// Asks etcd whether you hold all locks at the same moment.

@@ -5,12 +5,11 @@ use std::time::Duration;
 use super::{Mutex, ReentrantMutex, RwLock, Semaphore};
 use crate::error::Result;
 use crate::guard::Guard;
+use crate::guard::runner::Runner;
 
 /// Runs `work` while `guard` holds, and gives the lock back.
 async fn run<T>(guard: Guard, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T> {
-    let output = guard.begin(|| work(&guard)).await?;
-    guard.unlock().await?;
-    Ok(output)
+    Runner::under(&guard).with(async { work(&guard).await }).await
 }
 
 /// The same, if there is a guard.
@@ -22,11 +21,15 @@ async fn run_if_held<T>(guard: Option<Guard>, work: impl AsyncFnOnce(&Guard) -> 
 }
 
 impl Mutex {
-    /// Locks the mutex, runs `work`, and unlocks the mutex. Returns when etcd has confirmed that.
+    /// Locks the mutex, runs `work`, unlocks the mutex, and returns the output of the work.
     ///
-    /// If renewals fail at the moment, the work begins when they are acknowledged again. It never runs without the lock. After `let _ = mutex.lock().await?` it does, see
-    /// [mistakes](crate::guide::mistakes). If the lock is lost, the work is dropped at once, as in [`Guard::run`]. The
-    /// work gets the guard, for its [token](Guard::token) and for [fenced writes](Guard::txn).
+    /// The work runs only while you hold the lock. If the lock is lost, the work is dropped at once, as in
+    /// [`Guard::run`]. That makes `with` safer than a guard, which is easy to [drop too early](crate::guide::mistakes).
+    /// The work gets the guard, for its [token](Guard::token) and for [fenced writes](Guard::txn).
+    ///
+    /// If renewals fail when the lock is granted, the work begins when they are acknowledged again. After the work,
+    /// `with` waits until etcd has confirmed the release, or until the [deadline](Guard::deadline). Without a
+    /// confirmation it logs a warning, and still returns the output.
     ///
     /// # Examples
     ///
@@ -61,8 +64,12 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// Those of [`lock`](Self::lock), and [`Error::Lost`](crate::Error::Lost) if the lock was lost before it was
-    /// released. What the work has done until then remains done.
+    /// Those of [`lock`](Self::lock), and [`Error::Lost`](crate::Error::Lost) if the lock was lost before the work had
+    /// finished, or if etcd answers the release by saying that the hold had ended. What the work has done remains done.
+    ///
+    /// # Panics
+    ///
+    /// If the work panics. The mutex is unlocked first.
     ///
     /// # Cancel safety
     ///

@@ -1,20 +1,27 @@
 //! A job that is due at certain times.
 //!
-//! 1. A slot begins only until the next one is due. Its record lives longer than that, however long the period is.
+//! 1. A replica takes the slot that is due when it gets the job's lock. The slot may then begin late, but only as long as
+//!    its record would live.
 //! 2. Each try is recorded under the job's lock before its work begins. So the tries of all replicas count together,
 //!    also those that crash their process.
 
+mod run;
+
 use std::fmt;
+use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
+use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+pub use self::run::ScheduledSlot;
 use super::Once;
 use super::slot::{Counts, Slot, until_answered};
 use super::times::{Times, Window, between};
 use crate::clock::{nap, wall_time};
 use crate::error::{Error, Result};
+use crate::guard::Guard;
 use crate::lock::queue_handle::ANSWER;
 use etcd_client::{GetOptions, Txn, TxnOp};
 
@@ -27,21 +34,18 @@ const PAUSES: [u64; 5] = [0, 1, 4, 16, 64];
 /// How long a slot is remembered by default once the next one is due: by so much a replica's clock may be behind.
 const KEEP: Duration = Duration::from_secs(60 * 60);
 
+/// How long after the next slot is due a slot may still begin, if its requests to etcd take that long.
+const LATE: Duration = Duration::from_secs(60);
+
 impl Once {
     /// Runs `work` in one replica for each `period`, until `shutdown` is cancelled. The work gets the time at which it
     /// is due.
     ///
-    /// - **The times** are the multiples of `period` since 1970, in UTC: full hours, or midnight for 24 hours. Restarts
-    ///   and summer time do not move them. For a local time of day, use [`at`](Self::at).
-    /// - **Missed slots:** the last one is made up for, the others are not. So a new job runs at once. A slot is also
-    ///   missed if an earlier run takes until the slot after it is due.
-    /// - **If the work fails**, its error is logged with the slot. The replica that has waited longest then tries again,
-    ///   as it does after a crash. All replicas together try five times, after pauses of 1, 4, 16 and 64 s. No pause is
-    ///   longer than a tenth of the period. With [`at_most_once`](Self::at_most_once), there is one try.
-    /// - **Clocks** may differ or be set back by up to an hour, and no slot runs twice: see [`keep`](Self::keep). The
-    ///   replica whose clock is ahead runs the work, by that much too early.
-    /// - **At shutdown**, the work is dropped after the [`grace`](Self::grace) period. Another replica tries again,
-    ///   and the interrupted try does not count.
+    /// This is the short form of [`claim_every`](Self::claim_every) and [`Schedule::run`], for work that needs neither a
+    /// token nor `ending`. Such work goes on while renewals fail, until the lock is lost. At shutdown it is dropped after
+    /// the [`grace`](Self::grace) period; if it returns `Ok` before that, the slot is done.
+    ///
+    /// [The guide](crate::guide::jobs) says when slots are due, and how failed ones are tried again.
     ///
     /// # Examples
     ///
@@ -59,15 +63,12 @@ impl Once {
     /// # }
     /// ```
     ///
-    /// In a spawned task, write `async move |due|`. If the closure borrows there, the compiler reports that `Send` "is not
-    /// general enough".
-    ///
-    /// `cargo run --example nightly` is a whole program.
+    /// In a spawned task, a closure that uses a reference or an `Arc<dyn Trait>` does not compile here: `Send` "is not
+    /// general enough". Use [`Schedule::run`] there.
     ///
     /// # Errors
     ///
-    /// Those of [`claim_every`](Self::claim_every) and [`Schedule::next`]. Neither failed work nor a lost lock ends the
-    /// schedule.
+    /// Those of [`claim_every`](Self::claim_every) and [`Schedule::run`].
     ///
     /// # Cancel safety
     ///
@@ -78,15 +79,12 @@ impl Once {
         shutdown: CancellationToken,
         work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
     ) -> Result<()> {
-        self.claim_every(period)?.run(shutdown, work).await
+        self.claim_every(period)?.run_with_time(shutdown, work).await
     }
 
     /// Runs `work` in one replica at each of `times`, as [`every`](Self::every) does. Returns after the last one.
     ///
-    /// All replicas must give the same times, in ascending order. A time that is out of order is skipped. To make up for
-    /// the last slot that was missed, let the times begin in the past. The last of all is made up for within 7 days.
-    ///
-    /// If the clock jumps forward and back again, this replica does not return to the times that it has passed.
+    /// [`claim_at`](Self::claim_at) has the rules for the times.
     ///
     /// # Examples
     ///
@@ -109,7 +107,7 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// Those of [`claim_at`](Self::claim_at) and [`Schedule::next`].
+    /// Those of [`claim_at`](Self::claim_at) and [`Schedule::run`].
     ///
     /// # Cancel safety
     ///
@@ -120,26 +118,36 @@ impl Once {
         shutdown: CancellationToken,
         work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
     ) -> Result<()> {
-        self.claim_at(times)?.run(shutdown, work).await
+        self.claim_at(times)?.run_with_time(shutdown, work).await
     }
 
-    /// Sets how long the work of [`every`](Self::every) and [`at`](Self::at) may continue after the shutdown. The default
-    /// is 0.
+    /// Sets how long the work of a schedule may continue after the shutdown, or after its
+    /// [`ending`](ScheduledSlot::ending) has fired. The default is 0.
+    ///
+    /// The work never continues after the deadline of the lease.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    /// Returns the slots of [`every`](Self::every), for work that needs the guard. Makes no request.
+    /// Returns a schedule with one slot for each `period`, which you can [`run`](Schedule::run). Makes no request.
+    ///
+    /// The slots are due at the multiples of `period` since 1970, in UTC: at full hours, or at midnight for 24 hours.
+    /// Restarts and summer time do not move them. For a local time of day, use [`claim_at`](Self::claim_at).
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], and [`Error::InvalidOption`] if `period` is zero or above 100 years.
+    /// [`Error::InvalidName`], and [`Error::InvalidOption`] if `period` is below 1 ms or above 100 years.
     pub fn claim_every(&self, period: Duration) -> Result<Schedule<'static>> {
         Schedule::new(self, Times::every(period)?)
     }
 
-    /// Returns the slots of [`at`](Self::at), for work that needs the guard. Makes no request.
+    /// Returns a schedule with one slot at each of `times`, which you can [`run`](Schedule::run). Makes no request.
+    ///
+    /// All replicas must give the same times, in ascending order. A time that is out of order is skipped. To make up for
+    /// the last slot that was missed, let the times begin in the past. The last of all is made up for within 7 days.
+    ///
+    /// If the clock jumps forward and back again, this replica does not return to the times that it has passed.
     ///
     /// # Errors
     ///
@@ -154,21 +162,7 @@ impl Once {
 
 /// The slots of a job that this replica is to run. [`Once::claim_every`] and [`Once::claim_at`] return it.
 ///
-/// # Examples
-///
-/// ```
-/// # async fn report(_: std::time::SystemTime, _: tenure::FencingToken) -> std::io::Result<()> { Ok(()) }
-/// # async fn example(session: tenure::Session, hour: std::time::Duration) -> tenure::Result<()> {
-/// let mut schedule = session.once("report").claim_every(hour)?;
-/// while let Some((due, slot)) = schedule.next().await? {
-///     match slot.run(report(due, slot.token())).await? {
-///         Ok(()) => slot.done().await?,
-///         Err(error) => eprintln!("{}: {error}", slot.id()),
-///     }
-/// }
-/// # Ok(())
-/// # }
-/// ```
+/// Most services need only [`run`](Self::run). [`next`](Self::next) is for callers that run the work in a way of their own.
 #[must_use = "a schedule does nothing until you ask for its next slot"]
 pub struct Schedule<'a> {
     job: Once,
@@ -186,7 +180,24 @@ impl<'a> Schedule<'a> {
 
     /// Waits until this replica is to run a slot. Returns it with the time at which it is due, or `None` after the last.
     ///
-    /// Call [`Slot::done`] if the work succeeds. If you drop the slot, it is tried again as [`Once::every`] describes.
+    /// Call [`Slot::done`] if the work succeeds. If you drop the slot, it is [tried again](crate::guide::jobs).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # async fn report(_: std::time::SystemTime, _: tenure::FencingToken) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(session: tenure::Session, hour: std::time::Duration) -> tenure::Result<()> {
+    /// let mut schedule = session.once("report").claim_every(hour)?;
+    /// while let Some((due, slot)) = schedule.next().await? {
+    ///     match slot.run(report(due, slot.token())).await {
+    ///         Ok(Ok(())) => slot.done().await.unwrap_or_else(|error| eprintln!("not recorded: {error}")),
+    ///         Ok(Err(error)) => eprintln!("failed: {error}"),
+    ///         Err(loss) => eprintln!("interrupted: {loss}"),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     ///
@@ -196,86 +207,111 @@ impl<'a> Schedule<'a> {
     ///
     /// If you drop the future, you lose your place in the queue, and one try of the slot may be used up.
     pub async fn next(&mut self) -> Result<Option<(SystemTime, Slot)>> {
-        let (job, clock) = (&self.job, self.clock);
-        loop {
-            let now = clock();
-            let Some(window) = self.times.window(now)? else { return Ok(None) };
-            let due = if self.settled == Some(window) { window.next } else { Some(window.due) };
-            let Some(due) = due else { return Ok(None) };
-            if now < due {
-                tokio::select! {
-                    () = job.mutex.session().core().closing() => return Err(Error::Closed),
-                    () = nap(between(now, due)) => continue,
-                }
+        let session = self.job.mutex.session().clone();
+        tokio::select! {
+            biased;
+            () = session.core().closing() => Err(Error::Closed),
+            next = self.claim_next() => next,
+        }
+    }
+
+    async fn claim_next(&mut self) -> Result<Option<(SystemTime, Slot)>> {
+        let keep = self.job.keep.unwrap_or(KEEP).max(ANSWER);
+        while let Some(window) = self.wait_until_due().await? {
+            if self.job.is_known_as_done(&window.slot()).await? {
+                self.settled = Some(window);
+                continue;
             }
-            let over = async {
-                while !window.remaining(clock()).is_zero() {
-                    nap(window.remaining(clock())).await;
-                }
-            };
-            tokio::select! {
+            let Some((guard, window)) = self.lock(window).await? else { break };
+            let claimed = tokio::select! {
                 biased;
-                () = over => {
-                    let (name, slot) = (job.mutex.name(), window.slot());
-                    tracing::warn!(name, slot, "a slot has passed while this replica waited for the job");
+                () = over(self.clock, window, keep.min(LATE)) => {
+                    warn_of_missed(&self.job, window);
+                    continue;
                 }
-                claimed = claim_try(job, window) => match claimed {
-                    Ok(Some(slot)) => return Ok(Some((due, slot))),
-                    Ok(None) => self.settled = Some(window),
-                    Err(Error::Lost(_)) => {}
-                    Err(error) => return Err(error),
-                },
+                claimed = claim_try(&self.job, guard, window, keep) => claimed,
+            };
+            match claimed {
+                Ok(Some(slot)) => return Ok(Some((window.due, slot))),
+                Ok(None) => self.settled = Some(window),
+                Err(Error::Lost(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits until a slot is due that is not settled. Returns `None` after the last.
+    async fn wait_until_due(&mut self) -> Result<Option<Window>> {
+        while let Some(window) = self.window().await? {
+            let due = if self.settled == Some(window) { window.next } else { Some(window.due) };
+            let Some(due) = due else { break };
+            let now = (self.clock)();
+            if now < due {
+                nap(between(now, due)).await;
+            } else if self.settled != Some(window) {
+                return Ok(Some(window));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Locks the job, and returns the slot that is due by then. Returns `None` if the last one passes meanwhile.
+    async fn lock(&mut self, mut window: Window) -> Result<Option<(Guard, Window)>> {
+        let mutex = self.job.mutex.clone();
+        let mut locking = pin!(mutex.lock());
+        loop {
+            let guard = tokio::select! {
+                biased;
+                guard = &mut locking => Some(guard?),
+                () = over(self.clock, window, Duration::ZERO) => None,
+            };
+            let Some(present) = self.window().await? else { return Ok(None) };
+            if present != window {
+                warn_of_missed(&self.job, window);
+            }
+            match guard {
+                Some(guard) => return Ok(Some((guard, present))),
+                None => window = present,
             }
         }
     }
 
-    async fn run<E: fmt::Display>(
-        mut self,
-        shutdown: CancellationToken,
-        mut work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
-    ) -> Result<()> {
-        loop {
-            let next = tokio::select! {
-                biased;
-                () = shutdown.cancelled() => None,
-                next = self.next() => next?,
-            };
-            let Some((due, slot)) = next else { return Ok(()) };
-            let (id, grace) = (slot.id.clone(), self.job.grace);
-            let ending = async {
-                shutdown.cancelled().await;
-                sleep(grace).await;
-            };
-            // As text, since the error need not be `Send`.
-            let working = async { work(due).await.map_err(|error| format!("{error:#}")) };
-            let worked = tokio::select! {
-                biased;
-                worked = slot.begin(|| working) => Some(worked),
-                () = ending => None,
-            };
-            let Some(worked) = worked else { return give_try_back(&self.job, &slot).await };
-            let error = match worked {
-                Ok(Ok(())) => match slot.done().await {
-                    Ok(()) => continue,
-                    Err(Error::Lost(loss)) => loss.to_string(),
-                    Err(error) => return Err(error),
-                },
-                Ok(Err(error)) => error,
-                Err(loss) => loss.to_string(),
-            };
-            tracing::error!(name = self.job.mutex.name(), slot = id, error, "a run of a job has failed");
+    /// Returns the first slot whose time has not passed.
+    async fn window(&mut self) -> Result<Option<Window>> {
+        let now = (self.clock)();
+        while self.times.skip_ended(now)? {
+            consume_budget().await;
         }
+        Ok(self.times.window(now))
     }
 }
 
-/// Locks the job for the next try of a slot. Returns `None` if the slot has run, or has no tries left.
-async fn claim_try(job: &Once, window: Window) -> Result<Option<Slot>> {
-    let keep = window.length().saturating_add(job.keep.unwrap_or(KEEP));
-    let slot = match job.lock(&window.slot(), keep).await? {
-        Some(slot) if job.counts == Counts::FromSuccess => slot,
-        only_try => return Ok(only_try),
-    };
-    let (core, prefix) = (job.mutex.session().core(), &format!("{}/", job.key(ROOM, slot.id())?));
+/// Completes when the window has been over for `late`.
+async fn over(clock: fn() -> SystemTime, window: Window, late: Duration) {
+    let remaining = || window.length().saturating_add(late).saturating_sub(between(window.due, clock()));
+    while !remaining().is_zero() {
+        nap(remaining()).await;
+    }
+}
+
+fn warn_of_missed(job: &Once, window: Window) {
+    let name = job.mutex.name();
+    tracing::warn!(name, slot = window.slot(), "a slot has passed while this replica waited for the job");
+}
+
+/// Begins the next try of a slot under the job's lock. Returns `None` if the slot has run, or has no tries left. Its
+/// records are kept for `keep` after its window.
+async fn claim_try(job: &Once, guard: Guard, window: Window, keep: Duration) -> Result<Option<Slot>> {
+    if job.is_done(&guard, &window.slot()).await? {
+        return Ok(None);
+    }
+    let slot = job.open(guard, &window.slot(), window.length().saturating_add(keep)).await?;
+    if job.counts == Counts::FromStart {
+        return Ok(Some(slot));
+    }
+    let core = job.mutex.session().core();
+    let prefix = &format!("{}/", job.key(ROOM, slot.id())?);
     let read = || core.read(|mut kv| async move { kv.get(&**prefix, Some(GetOptions::new().with_prefix())).await });
     let tries = slot.run(until_answered(read)).await??.kvs().len();
     let Some(&pause) = PAUSES.get(tries) else {

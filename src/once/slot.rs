@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::{sleep, timeout};
 
-use crate::error::{CallError, Error, Result, code, is_granted_before, is_stale_token};
+use crate::error::{CallError, Error, Result, is_granted_before};
 use crate::guard::Guard;
 use crate::owner::lease_of;
 use crate::retry;
@@ -55,10 +55,15 @@ impl Slot {
     ///
     /// Dropped after its first poll, the run may or may not be recorded.
     pub async fn done(self) -> Result<()> {
+        self.finish().await
+    }
+
+    /// Like `done`, for a slot to which others may still have a reference.
+    pub(super) async fn finish(&self) -> Result<()> {
         if self.counts == Counts::FromSuccess {
             self.write(&self.record).await?;
         }
-        match self.guard.unlock().await {
+        match self.guard.release().await {
             // It is recorded, and that is what counts.
             Ok(()) | Err(Error::Lost(_)) => Ok(()),
             Err(error) => Err(error),
@@ -78,7 +83,8 @@ impl Slot {
                 match self.put(key, record.lease).await {
                     // The lease of the record has expired during an outage, or is too short for a slow etcd.
                     Err(error) if error.lacks_lease() => {
-                        (record.lease, keep) = (random_id(), keep.saturating_add(core.call_limit))
+                        record.lease = random_id();
+                        keep = keep.saturating_add(core.call_limit);
                     }
                     written => break written,
                 }
@@ -91,7 +97,8 @@ impl Slot {
 
     async fn grant(&self, lease: i64, keep: Duration) -> Result<()> {
         let core = self.guard.session().core();
-        let ttl = keep.as_secs().clamp(1, MAX_TTL).cast_signed();
+        let seconds = keep.as_secs().saturating_add(u64::from(keep.subsec_nanos() > 0));
+        let ttl = seconds.clamp(1, MAX_TTL).cast_signed();
         core.retry(|| async {
             // The id is of our own choice, so that a grant that was not heard of is not repeated.
             let options = LeaseGrantOptions::new().with_id(lease);
@@ -106,7 +113,8 @@ impl Slot {
 
     async fn put(&self, key: &str, lease: i64) -> Result<()> {
         let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs());
-        let (identity, token) = (self.guard.session().identity(), i64::from(self.guard.token()));
+        let identity = self.guard.session().identity();
+        let token = i64::from(self.guard.token());
         let value = serde_json::json!({ "identity": identity, "token": token, "at": at }).to_string();
         // Writing it twice is harmless.
         let put = || {
@@ -117,15 +125,12 @@ impl Slot {
     }
 }
 
-/// Repeats a request as long as etcd cannot be reached, is overloaded, has no space or has just made all tokens invalid.
+/// Repeats a request as long as its error may pass.
 pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
     let mut delays = retry::delays();
     loop {
         match request().await {
-            Err(Error::Unknown | Error::Etcd { code: code::UNAVAILABLE | code::RESOURCE_EXHAUSTED, .. }) => {
-                sleep(delays.next()).await;
-            }
-            Err(Error::Etcd { message, .. }) if is_stale_token(&message) => sleep(delays.next()).await,
+            Err(error) if error.may_pass() => sleep(delays.next()).await,
             answer => return answer,
         }
     }
@@ -142,7 +147,9 @@ struct PendingRecord<'a> {
 
 impl Drop for PendingRecord<'_> {
     fn drop(&mut self) {
-        let (core, lease, seen) = (self.guard.session().core().clone(), self.lease, self.seen.map(str::to_owned));
+        let core = self.guard.session().core().clone();
+        let lease = self.lease;
+        let seen = self.seen.map(str::to_owned);
         let lock = (self.guard.place().key.clone(), self.guard.token().0);
         self.guard.session().core().spawn(async move {
             let forgetting = async {

@@ -7,13 +7,16 @@ use crate::error::{Error, Result};
 /// For how long the last of a list of times is made up for.
 const LAST: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
+/// The shortest period: timers are no finer.
+const MIN_PERIOD: Duration = Duration::from_millis(1);
+
 /// The longest period: its nanoseconds have to fit into 64 bits.
 const MAX_PERIOD: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// How many times in a row may be out of order: an hour's seconds, which repeat at the end of summer time.
 const MAX_SKIPPED: usize = 3_600;
 
-/// The time in which a slot may begin.
+/// The time in which a slot is the one that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) due: SystemTime,
@@ -44,8 +47,8 @@ pub(super) enum Times<'a> {
 
 impl<'a> Times<'a> {
     pub(super) fn every(period: Duration) -> Result<Self> {
-        if period.is_zero() || period > MAX_PERIOD {
-            let reason = format!("it must be above zero and at most 100 years, but is {period:?}");
+        if !(MIN_PERIOD..=MAX_PERIOD).contains(&period) {
+            let reason = format!("it must be at least 1 ms and at most 100 years, but is {period:?}");
             return Err(Error::InvalidOption { option: "period", reason });
         }
         Ok(Self::Every(period))
@@ -57,21 +60,25 @@ impl<'a> Times<'a> {
         Ok(Self::At { window: window_from(later.next(), &mut later)?, later })
     }
 
-    /// Returns the first window that has not ended at `now`.
-    pub(super) fn window(&mut self, now: SystemTime) -> Result<Option<Window>> {
+    /// Moves on by one window if the present one has ended at `now`, and returns whether it did. A list can have millions
+    /// of times in the past, so the caller decides when to go on.
+    pub(super) fn skip_ended(&mut self, now: SystemTime) -> Result<bool> {
+        let Self::At { window, later } = self else { return Ok(false) };
+        let Some(ended) = window.filter(|window| window.remaining(now).is_zero()) else { return Ok(false) };
+        *window = window_from(ended.next, later)?;
+        Ok(true)
+    }
+
+    /// Returns the first window that has not ended at `now`, once the others are skipped.
+    pub(super) fn window(&self, now: SystemTime) -> Option<Window> {
         match self {
             Self::Every(period) => {
                 let now = between(UNIX_EPOCH, now);
                 let late = u64::try_from(now.as_nanos() % period.as_nanos()).expect("the period was checked");
                 let due = UNIX_EPOCH + (now - Duration::from_nanos(late));
-                Ok(Some(Window { due, next: Some(due + *period) }))
+                Some(Window { due, next: Some(due + *period) })
             }
-            Self::At { window, later } => {
-                while let Some(ended) = window.filter(|window| window.remaining(now).is_zero()) {
-                    *window = window_from(ended.next, later)?;
-                }
-                Ok(*window)
-            }
+            Self::At { window, .. } => *window,
         }
     }
 }
@@ -104,8 +111,8 @@ mod tests {
     /// Europe's summer time ends at 01:00 UTC on that day: both slots are 02:00 in Berlin.
     #[test]
     fn a_slot_is_named_after_its_time_in_utc() {
-        let mut hourly = Times::every(Duration::from_secs(3_600)).unwrap();
-        let mut slot = |now| hourly.window(time(now)).unwrap().unwrap().slot();
+        let hourly = Times::every(Duration::from_secs(3_600)).unwrap();
+        let slot = |now| hourly.window(time(now)).unwrap().slot();
         assert_eq!(slot("2026-10-25T00:59:59.999Z"), "2026-10-25T00:00:00Z");
         assert_eq!(slot("2026-10-25T01:00:00Z"), "2026-10-25T01:00:00Z");
     }
@@ -114,7 +121,10 @@ mod tests {
     fn times_that_are_over_or_out_of_order_are_skipped() {
         let second = |second| UNIX_EPOCH + Duration::from_secs(second);
         let mut times = Times::at([10, 20, 30, 30, 25, 40].into_iter().map(second)).unwrap();
-        let mut window = |now| times.window(now).unwrap();
+        let mut window = |now| {
+            while times.skip_ended(now).unwrap() {}
+            times.window(now)
+        };
         assert_eq!(window(second(0)), Some(Window { due: second(10), next: Some(second(20)) }));
         assert_eq!(window(second(39)), Some(Window { due: second(30), next: Some(second(40)) }));
         assert_eq!(window(second(39) + LAST), Some(Window { due: second(40), next: None }));

@@ -3,22 +3,22 @@
 use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
-use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::turns::Turns;
 use crate::engine::rule::Rule;
 use crate::engine::value::Value;
 use crate::error::Result;
 use crate::guard::Guard;
+use crate::guard::runner::{Runner, WorkEnd};
 use crate::lock::queue_handle::QueueHandle;
-use crate::session::{Health, Session};
+use crate::session::Session;
 use crate::sync::lock;
 
 /// One partition, while this replica holds it.
@@ -60,19 +60,9 @@ impl fmt::Debug for Partition {
     }
 }
 
-/// A partition that is given up with the future that runs its work, though others may still refer to it.
-struct EndOnDrop(Arc<Partition>);
-
-impl Drop for EndOnDrop {
-    fn drop(&mut self) {
-        self.0.ending.cancel();
-        self.0.guard.abandon();
-    }
-}
-
 /// A partition that this replica wants or has.
 #[derive(Default)]
-pub(super) struct Slot {
+pub(super) struct Wanted {
     /// It is another's now.
     pub(super) stop: CancellationToken,
     pub(super) holds: AtomicBool,
@@ -92,88 +82,54 @@ pub(super) struct Replica {
     /// The number of its member's key.
     pub(super) member: u64,
     pub(super) grace: Duration,
+    pub(super) turns: Turns,
 }
 
 impl Replica {
-    /// Holds one partition once, and runs its work. Returns when it is given up.
+    /// Holds one partition once, after a pause, and runs its work. Returns when it is given up.
     pub(super) async fn serve<F, Fut>(
         &self,
-        partition: usize,
-        slot: Arc<Slot>,
+        index: u32,
+        wanted: Arc<Wanted>,
         pause: Duration,
         work: &Mutex<F>,
-    ) -> (usize, Result<Ended>)
+    ) -> Result<Ended>
     where
         F: FnMut(Arc<Partition>) -> Fut,
         Fut: Future<Output = ()>,
     {
-        let queue = QueueHandle::new(&self.session, &format!("{}/{partition}", self.name));
-        let value = Value { member: Some(self.member), ..Value::new(self.session.identity(), Rule::MUTEX) };
-        let core = self.session.core();
-        let lock = async {
-            sleep(pause).await;
-            // While renewals fail, its work would have to end at once.
-            core.safe().await;
-            let guard = queue.lock::<Guard>(Rule::MUTEX, value.to_bytes()).await?;
-            tokio::select! {
-                () = guard.ended() => {}
-                () = core.safe() => {}
-            }
-            Ok(guard)
+        // The work of other partitions may use up the budget of this task.
+        let Some(guard) = unconstrained(wanted.stop.run_until_cancelled(self.acquire(index, pause))).await else {
+            return Ok(Ended::InGoodOrder);
         };
-        let guard = tokio::select! {
-            biased;
-            () = slot.stop.cancelled() => return (partition, Ok(Ended::InGoodOrder)),
-            guard = lock => match guard {
-                Ok(guard) => guard,
-                Err(error) => return (partition, Err(error)),
-            },
-        };
-        slot.holds.store(true, Ordering::Relaxed);
+        let partition = Arc::new(Partition { guard: guard?, index, ending: CancellationToken::new() });
         let begun = Instant::now();
-        let index = u32::try_from(partition).expect("it is below the count");
-        let held = EndOnDrop(Arc::new(Partition { guard, index, ending: CancellationToken::new() }));
-        let returned = self.work_on(&held.0, &slot.stop, work).await;
-        if let Err(error) = held.0.guard.release().await {
+        let work = async {
+            wanted.holds.store(true, Ordering::Relaxed);
+            let work = lock(work)(partition.clone());
+            self.turns.take(work).await;
+        };
+        let runner = Runner::under(&partition).ending(&partition.ending).grace(self.grace);
+        let by_itself = match runner.run(wanted.stop.cancelled(), work).await {
+            WorkEnd::Finished(()) => true,
+            WorkEnd::Heeded(()) | WorkEnd::Dropped => false,
+            WorkEnd::Panicked(panic) => {
+                tracing::error!(name = self.name, index, panic = panic.message(), "the work of a partition panicked");
+                true
+            }
+        };
+        if let Err(error) = runner.release().await {
             tracing::warn!(name = self.name, index, %error, "the hold of a partition has ended");
         }
-        let too_soon = returned && begun.elapsed() < self.session.ttl();
-        (partition, Ok(if too_soon { Ended::TooSoon } else { Ended::InGoodOrder }))
+        Ok(if by_itself && begun.elapsed() < self.session.ttl() { Ended::TooSoon } else { Ended::InGoodOrder })
     }
 
-    /// Runs the work of one partition; when this returns, it is dropped. Says whether it ended without being asked to.
-    async fn work_on<F, Fut>(&self, partition: &Arc<Partition>, stop: &CancellationToken, work: &Mutex<F>) -> bool
-    where
-        F: FnMut(Arc<Partition>) -> Fut,
-        Fut: Future<Output = ()>,
-    {
-        let _running = self.session.core().runs.token();
-        let mut health = self.session.health();
-        let ending = async {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                _ = health.wait_for(|health| *health != Health::Safe) => {}
-            }
-            partition.ending.cancel();
-            sleep(self.grace).await;
-        };
-        let work = async {
-            let work = lock(work)(partition.clone());
-            work.await;
-        };
-        let work = pin!(AssertUnwindSafe(work).catch_unwind());
-        let returned = tokio::select! {
-            biased;
-            () = partition.ended() => false,
-            () = ending => false,
-            returned = work => {
-                if returned.is_err() {
-                    tracing::error!(name = self.name, index = partition.index, "the work of a partition panicked");
-                }
-                returned.is_err() || !partition.ending.is_cancelled()
-            }
-        };
-        partition.ending.cancel();
-        returned
+    async fn acquire(&self, index: u32, pause: Duration) -> Result<Guard> {
+        sleep(pause).await;
+        // While renewals fail, the partition would be taken from a replica that can work on it.
+        self.session.core().safe().await;
+        let queue = QueueHandle::new(&self.session, &format!("{}/{index}", self.name));
+        let value = Value { member: Some(self.member), ..Value::new(self.session.identity(), Rule::MUTEX) };
+        queue.lock(Rule::MUTEX, value.to_bytes()).await
     }
 }

@@ -36,8 +36,8 @@ pub(super) struct View {
     /// In the order of joining, those alone that divide the work into as many partitions.
     pub(super) members: Vec<MemberInfo>,
     ids: HashMap<MemberId, usize>,
-    /// The create revisions and the numbers of partitions of the others.
-    strangers: Vec<(Revision, u32)>,
+    /// The number of partitions that the oldest member states, whether or not it is in `members`.
+    count_of_oldest: Option<u32>,
     /// For each partition its queue, with the tokens: the first one holds. Members are stated by their place in
     /// `members`. `None` stands for everybody else, such as a replica whose member key was deleted.
     queues: Vec<Vec<(Option<usize>, FencingToken)>>,
@@ -48,9 +48,9 @@ impl View {
     pub(super) fn new(name: &Name, count: u32, mut found: Vec<KeyValue>) -> Self {
         found.sort_unstable_by_key(KeyValue::create_revision);
         let (direct, nested): (Vec<_>, Vec<_>) = found.into_iter().partition(|kv| name.is_direct(kv.key()));
-        let members = direct.iter().filter_map(MemberInfo::of);
-        let (members, others): (Vec<_>, Vec<_>) = members.partition(|member| member.capacity == Some(count));
-        let strangers = others.iter().filter_map(|other| Some((other.joined(), other.capacity?))).collect();
+        let mut members: Vec<_> = direct.iter().filter_map(MemberInfo::of).collect();
+        let count_of_oldest = members.iter().find_map(|member| member.capacity);
+        members.retain(|member| member.capacity == Some(count));
         let ids: HashMap<_, _> =
             members.iter().enumerate().filter_map(|(place, member)| Some((id_of(member)?, place))).collect();
         let mut queues = vec![Vec::new(); count as usize];
@@ -67,17 +67,20 @@ impl View {
                 queue.push((member, FencingToken(kv.create_revision())));
             }
         }
-        Self { members, ids, strangers, queues }
+        Self { members, ids, count_of_oldest, queues }
     }
 
     pub(super) fn find(&self, id: MemberId) -> Option<usize> {
         self.ids.get(&id).copied()
     }
 
-    /// Returns an error if somebody who joined earlier divides the work into another number of partitions.
-    pub(super) fn check_count(&self, me: usize, asked: u32) -> Result<()> {
-        let earlier = self.strangers.iter().find(|(joined, _)| *joined < self.members[me].joined());
-        earlier.map_or(Ok(()), |(_, stored)| Err(Error::CapacityMismatch { stored: *stored, asked }))
+    /// Returns an error if the oldest member of the group divides the work into another number of partitions. Younger
+    /// ones do not count: they are about to be refused themselves.
+    pub(super) fn check_count(&self, asked: u32) -> Result<()> {
+        match self.count_of_oldest {
+            Some(stored) if stored != asked => Err(Error::CapacityMismatch { stored, asked }),
+            _ => Ok(()),
+        }
     }
 
     /// Which member should have which partition.
@@ -142,8 +145,10 @@ impl Views {
             let view = View::new(&self.name, self.count, found);
             self.not_before = Instant::now() + (begun.elapsed() * REST).clamp(READ_PAUSE, LONGEST_PAUSE);
             let joined = view.members.last().map_or(0, MemberInfo::joined);
-            if joined <= self.joined || begun >= *self.act_by.get_or_insert(begun + LONGEST_PAUSE) {
-                (self.joined, self.act_by) = (self.joined.max(joined), None);
+            let act_by = *self.act_by.get_or_insert(begun + LONGEST_PAUSE);
+            if joined <= self.joined || begun >= act_by {
+                self.joined = self.joined.max(joined);
+                self.act_by = None;
                 return Ok(view);
             }
             self.joined = joined;

@@ -69,7 +69,7 @@ async fn a_rolling_update_does_not_use_up_the_tries_of_a_slot() {
     let etcd = Etcd::start().await.unwrap();
     for _ in 0..=PAUSES.len() {
         let shutdown = CancellationToken::new();
-        let interrupted = replica(&etcd, || time("03:00:00")).await.run(shutdown.clone(), async |_| {
+        let interrupted = replica(&etcd, || time("03:00:00")).await.run_with_time(shutdown.clone(), async |_| {
             shutdown.cancel();
             std::future::pending::<Result<()>>().await
         });

@@ -122,6 +122,12 @@ impl Status {
         }
     }
 
+    /// Returns whether etcd has confirmed that the owner has deleted the key: by a release, or by a resignation.
+    pub(crate) fn is_release_confirmed(&self) -> bool {
+        let has_resigned = matches!((self.ended, self.resignation), (Some((End::KeyGone, _)), Resignation::Done));
+        has_resigned || self.deletion == Some(Deletion::Confirmed)
+    }
+
     /// Returns whether the key is deleted, never existed, or is left to a lease that has ended.
     pub(crate) fn has_left(&self) -> bool {
         self.deletion.is_some() || self.is_forgotten

@@ -1,0 +1,190 @@
+//! The one way to run a caller's work under a hold. `with`, jobs, elections and partitions differ only in how they get
+//! the next hold. `tests/promises/` checks every call against these rules:
+//!
+//! 1. Work begins only while renewals are acknowledged.
+//! 2. If the hold is lost, the work is dropped at once, and is never polled again.
+//! 3. If the work has to stop for another reason, its `ending` fires, and it is dropped after the grace period.
+//! 4. Work that gets no `ending` cannot be told anything. It goes on in jeopardy, and whatever it returns counts.
+//! 5. What can end the work is polled before the work, and outside tokio's budget. Busy work uses up that budget.
+//! 6. A panic ends only the work.
+
+use std::any::Any;
+use std::future::{Future, pending};
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::pin::pin;
+use std::slice;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{Either, join_all, select};
+use tokio::task::unconstrained;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{Guard, Lost, any};
+use crate::error::{Error, Loss, Result};
+
+/// How work has ended.
+pub(crate) enum WorkEnd<T> {
+    /// It returned by itself.
+    Finished(T),
+    /// It returned after its `ending` had fired.
+    Heeded(T),
+    /// The hold was lost, or the grace period was over. The work may not even have begun.
+    Dropped,
+    Panicked(Panic),
+}
+
+/// What a panic has left.
+pub(crate) struct Panic(Box<dyn Any + Send>);
+
+impl Panic {
+    pub(crate) fn message(&self) -> String {
+        let literal = self.0.downcast_ref::<&str>().copied();
+        let formatted = self.0.downcast_ref::<String>().map(String::as_str);
+        literal.or(formatted).unwrap_or("a panic without a message").to_owned()
+    }
+}
+
+/// Runs work under one or several holds. Dropping it releases them in the background, even if the work has passed its
+/// handle to a task that still runs.
+pub(crate) struct Runner<'a> {
+    /// Never empty, and all of one session.
+    guards: &'a [Guard],
+    ending: Option<&'a CancellationToken>,
+    grace: Duration,
+}
+
+impl<'a> Runner<'a> {
+    pub(crate) fn under(guard: &'a Guard) -> Self {
+        Self::under_all(slice::from_ref(guard))
+    }
+
+    pub(crate) fn under_all(guards: &'a [Guard]) -> Self {
+        Self { guards, ending: None, grace: Duration::ZERO }
+    }
+
+    /// Sets the token that tells the work to end. If somebody else cancels it, the grace period begins, too.
+    pub(crate) fn ending(mut self, ending: &'a CancellationToken) -> Self {
+        self.ending = Some(ending);
+        self
+    }
+
+    pub(crate) fn grace(mut self, grace: Duration) -> Self {
+        self.grace = grace;
+        self
+    }
+
+    /// Runs `work`, which has to end once `stop` completes. When this returns, the work is dropped and its `ending` has
+    /// fired. Call the user's closure inside of `work`, so that the rules cover that call, too.
+    pub(crate) async fn run<F: Future>(&self, stop: impl Future<Output = ()>, work: F) -> WorkEnd<F::Output> {
+        let _ending = self.ending.map(|ending| ending.clone().drop_guard());
+        // Boxed, because each future around them would carry a copy.
+        let mut stop = Box::pin(unless(self.told_to_end(), Box::pin(stop)).map(drop));
+        let work = AssertUnwindSafe(Box::pin(work)).catch_unwind();
+        let running = async {
+            let safe = pin!(unconstrained(self.guards[0].session.core().safe()));
+            unless(&mut stop, safe).await?;
+            Some(match unless(self.grace_period(stop), work).await? {
+                Ok(output) if self.ending.is_some_and(CancellationToken::is_cancelled) => WorkEnd::Heeded(output),
+                Ok(output) => WorkEnd::Finished(output),
+                Err(panic) => WorkEnd::Panicked(Panic(panic)),
+            })
+        };
+        while_held(self.guards, running).await.flatten().unwrap_or(WorkEnd::Dropped)
+    }
+
+    /// Runs work that only a loss can stop, and returns its output. A panic goes on after the holds are released.
+    pub(crate) async fn complete<F: Future>(&self, work: F) -> Result<F::Output> {
+        let panic = match self.run(pending(), work).await {
+            WorkEnd::Finished(output) | WorkEnd::Heeded(output) => return Ok(output),
+            WorkEnd::Dropped => return Err(Lost::of(self.guards).await.into()),
+            WorkEnd::Panicked(panic) => panic,
+        };
+        // The panic may end the runtime, and with it a release in the background.
+        let _ = self.release().await;
+        resume_unwind(panic.0)
+    }
+
+    /// Does the same, and releases the holds: all that `with` does once it has them.
+    pub(crate) async fn with<F: Future>(self, work: F) -> Result<F::Output> {
+        let output = self.complete(work).await?;
+        self.release().await?;
+        Ok(output)
+    }
+
+    /// Releases the holds after the work, and waits for etcd until the present deadline at most. Fails only if a hold
+    /// had ended before.
+    pub(crate) async fn release(&self) -> Result<()> {
+        let release = |guard: &'a Guard| {
+            let confirmed = timeout(guard.deadline().remaining(), guard.release());
+            let confirmed = confirmed.map(|confirmed| confirmed.unwrap_or(Err(Loss::Expired.into())));
+            after_work(guard, confirmed, "etcd has not confirmed a release: the key may stay until its lease expires")
+        };
+        unconstrained(join_all(self.guards.iter().map(release))).await.into_iter().collect()
+    }
+
+    async fn told_to_end(&self) {
+        match self.ending {
+            Some(ending) => ending.cancelled().await,
+            None => pending().await,
+        }
+    }
+
+    /// Waits until running work has to end, tells it, and completes when its time is up.
+    async fn grace_period(&self, stop: impl Future<Output = ()>) {
+        let mut health = self.guards[0].session.health();
+        tokio::select! {
+            () = stop => {}
+            _ = health.wait_for(|health| !health.is_safe()), if self.ending.is_some() => {}
+        }
+        if let Some(ending) = self.ending {
+            ending.cancel();
+        }
+        sleep(self.grace).await;
+    }
+}
+
+impl Drop for Runner<'_> {
+    fn drop(&mut self) {
+        for guard in self.guards {
+            guard.abandon();
+        }
+    }
+}
+
+/// Awaits the `request` that follows work which has just ended. If the hold has outlasted the work, the work's output
+/// counts even without an answer of etcd: this then logs `unconfirmed`, and succeeds.
+pub(crate) async fn after_work(
+    guard: &Guard,
+    request: impl Future<Output = Result<()>>,
+    unconfirmed: &str,
+) -> Result<()> {
+    if !guard.is_valid() {
+        return Err(guard.lost().await.into());
+    }
+    match request.await {
+        // The session decides these by itself, so they came after the work. The other reasons are etcd's word.
+        Err(Error::Lost(loss @ (Loss::Expired | Loss::Refused | Loss::Closed))) => {
+            tracing::warn!(name = guard.name(), token = %guard.token(), %loss, "{unconfirmed}");
+            Ok(())
+        }
+        answer => answer,
+    }
+}
+
+/// Runs `future` until it completes, or one of the holds ends. Closing the session waits until `future` is dropped.
+pub(crate) async fn while_held<F: Future>(guards: &[Guard], future: F) -> Option<F::Output> {
+    let _running = guards[0].session.core().runs.token();
+    let ended = any(guards.iter().map(|guard| Box::pin(guard.ended())).collect());
+    let future = pin!(future);
+    unless(ended, future).await
+}
+
+/// Runs `future` unless `watched` completes first. This is no `select!`, which polls nothing once the budget is used up.
+async fn unless<F: Future + Unpin>(watched: impl Future<Output = ()>, future: F) -> Option<F::Output> {
+    match select(pin!(unconstrained(watched)), future).await {
+        Either::Left(_) => None,
+        Either::Right((output, _)) => Some(output),
+    }
+}

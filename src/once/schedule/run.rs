@@ -1,0 +1,194 @@
+//! Runs the work of a schedule, slot after slot.
+
+use std::fmt;
+use std::future::Future;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{Schedule, give_try_back};
+use crate::error::{Error, Result};
+use crate::guard::Guard;
+use crate::guard::runner::{Runner, WorkEnd};
+use crate::once::Once;
+use crate::once::slot::Slot;
+
+/// One slot of a [`Schedule`], while this replica [runs](Schedule::run) it.
+///
+/// It dereferences to the [`Guard`] of the job's lock, so the work has a [`token`](Guard::token) and can write
+/// [fenced](Guard::txn).
+pub struct ScheduledSlot {
+    slot: Slot,
+    due: SystemTime,
+    ending: CancellationToken,
+}
+
+impl ScheduledSlot {
+    /// Returns the time at which the slot was due.
+    #[must_use]
+    pub fn due(&self) -> SystemTime {
+        self.due
+    }
+
+    /// Returns the same time as text, in UTC: `2026-11-27T03:00:00Z`. It names the slot in logs and in etcd.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.slot.id()
+    }
+
+    /// Returns a token that is cancelled when the work has to stop: at shutdown, or if renewals fail. It is cancelled at
+    /// the latest when the work has ended.
+    #[must_use]
+    pub fn ending(&self) -> CancellationToken {
+        self.ending.child_token()
+    }
+}
+
+impl Deref for ScheduledSlot {
+    type Target = Guard;
+
+    fn deref(&self) -> &Guard {
+        &self.slot
+    }
+}
+
+impl fmt::Debug for ScheduledSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ScheduledSlot").field("id", &self.id()).field("guard", &self.slot.guard).finish_non_exhaustive()
+    }
+}
+
+impl Schedule<'_> {
+    /// Runs `work` for each slot that this replica gets, until `shutdown` is cancelled or the last slot has run.
+    ///
+    /// [The guide](crate::guide::jobs) says when slots are due, and how failed ones are tried again. The work ends in
+    /// one of these ways:
+    ///
+    /// - **If the work returns `Ok`**, `run` records the slot as done.
+    /// - **If the work returns an `Err` or panics**, `run` logs that, and the slot is tried again.
+    /// - **At shutdown, or if renewals fail**, [`ending`](ScheduledSlot::ending) fires. `run` drops the work after the
+    ///   [`grace`](Once::grace) period, and at the deadline at the latest. The slot is tried again, whatever the work
+    ///   returns from then on. A try that the shutdown has interrupted does not count.
+    /// - **If the job's lock is lost**, `run` drops the work at once, and the slot is tried again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let session = tenure::Session::open(etcd.client().await?).await?;
+    /// # let shutdown = tokio_util::sync::CancellationToken::new();
+    /// # let stop = &shutdown.clone();
+    /// use tenure::etcd_client::{Txn, TxnOp};
+    ///
+    /// let hourly = session.once("report").claim_every(std::time::Duration::from_secs(3600))?;
+    /// hourly
+    ///     .run(shutdown, |slot| async move {
+    ///         slot.txn(Txn::new().and_then([TxnOp::put("report/last", slot.id(), None)])).await?;
+    ///         # stop.cancel();
+    ///         anyhow::Ok(())
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The closure may borrow or own what it needs, as that of [`Election::run`](crate::Election::run).
+    /// `cargo run --example nightly` is a whole program.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`next`](Self::next), and [`Error::Etcd`] if etcd refuses the record of a slot. Neither failed work nor a
+    /// lost lock ends the schedule.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the work, and leaves the slot to others, as a failure does.
+    pub async fn run<F, Fut, E>(mut self, shutdown: CancellationToken, mut work: F) -> Result<()>
+    where
+        F: FnMut(Arc<ScheduledSlot>) -> Fut,
+        Fut: Future<Output = Result<(), E>>,
+        E: fmt::Display,
+    {
+        while let Some(slot) = self.next_before(&shutdown).await? {
+            let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
+            let outcome = runner.run(shutdown.cancelled(), async { work(slot.clone()).await.map_err(text) }).await;
+            settle(&self.job, &slot, outcome, &shutdown).await?;
+        }
+        Ok(())
+    }
+
+    /// Does the same for work that gets only the time, and so no `ending`.
+    pub(super) async fn run_with_time<E: fmt::Display>(
+        mut self,
+        shutdown: CancellationToken,
+        mut work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
+    ) -> Result<()> {
+        while let Some(slot) = self.next_before(&shutdown).await? {
+            let runner = Runner::under(&slot).grace(self.job.grace);
+            let outcome = runner.run(shutdown.cancelled(), async { work(slot.due).await.map_err(text) }).await;
+            settle(&self.job, &slot, outcome, &shutdown).await?;
+        }
+        Ok(())
+    }
+
+    async fn next_before(&mut self, shutdown: &CancellationToken) -> Result<Option<Arc<ScheduledSlot>>> {
+        let next = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => None,
+            next = self.next() => next?,
+        };
+        Ok(next.map(|(due, slot)| Arc::new(ScheduledSlot { slot, due, ending: CancellationToken::new() })))
+    }
+}
+
+/// The error of the work need not be `Send`, but its text is.
+fn text(error: impl fmt::Display) -> String {
+    format!("{error:#}")
+}
+
+/// Records a try that has succeeded, and logs any other.
+async fn settle(
+    job: &Once,
+    scheduled: &ScheduledSlot,
+    outcome: WorkEnd<Result<(), String>>,
+    shutdown: &CancellationToken,
+) -> Result<()> {
+    let slot = &scheduled.slot;
+    let error = match outcome {
+        WorkEnd::Finished(Ok(())) => match record(slot, shutdown).await {
+            Err(error @ (Error::Lost(_) | Error::Unknown)) => format!("it was not recorded: {error}"),
+            recorded => return recorded,
+        },
+        WorkEnd::Panicked(panic) => Error::Panicked { message: panic.message() }.to_string(),
+        outcome if shutdown.is_cancelled() => {
+            let error = match outcome {
+                WorkEnd::Finished(result) | WorkEnd::Heeded(result) => result.err(),
+                WorkEnd::Dropped | WorkEnd::Panicked(_) => None,
+            };
+            tracing::info!(name = slot.name(), slot = slot.id(), error, "the shutdown has interrupted a run of a job");
+            return give_try_back(job, slot).await;
+        }
+        WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => error,
+        WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped if slot.is_valid() => "renewals were failing".to_owned(),
+        WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => slot.lost().await.to_string(),
+    };
+    tracing::error!(name = slot.name(), slot = slot.id(), error, "a run of a job has failed");
+    Ok(())
+}
+
+/// Records that the slot has run. A full etcd still renews the lease, so after the shutdown this gives up by itself.
+async fn record(slot: &Slot, shutdown: &CancellationToken) -> Result<()> {
+    let overdue = async {
+        shutdown.cancelled().await;
+        sleep(slot.deadline().remaining()).await;
+    };
+    tokio::select! {
+        recorded = slot.finish() => recorded,
+        () = overdue => Err(Error::Unknown),
+    }
+}
