@@ -1,0 +1,322 @@
+//! What a cell of the table needs: an etcd, a caller, and work that does as it is told.
+
+use std::future::{pending, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use tenure::etcd_client::{Client, GetOptions};
+use tenure::testing::{Etcd, FakeEtcd};
+use tenure::{
+    Election, Group, Mutex, NumberPool, Once, Partitions, ReentrantMutex, RwLock, Semaphore, Session, Viewer,
+};
+use tokio::runtime::Builder;
+use tokio::sync::watch;
+use tokio::task::coop::{consume_budget, has_budget_remaining};
+use tokio::time::{Instant, advance};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::calls::{CALLS, Call, Returned};
+use crate::common::backend::Backend;
+use crate::common::{LONG, soon};
+
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+/// Of the sessions in virtual time.
+pub(crate) const TTL: Duration = Duration::from_secs(10);
+
+/// How long a request and its answer take in virtual time.
+pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
+
+/// What all work returns.
+pub(crate) const OUTPUT: &str = "the output of the work";
+
+/// Returns why a promise does not apply to a call, if it does not.
+pub(crate) type Exception = fn(&Call) -> Option<&'static str>;
+
+/// Tests a row on the etcd in memory. Each cell has a runtime of its own, in virtual time.
+pub(crate) fn in_memory(exception: Exception, cell: impl AsyncFn(&'static Call)) {
+    let passes = |call| {
+        // Busy work moves the clock at each poll, so timers have to be looked at often.
+        let runtime = Builder::new_current_thread().enable_all().start_paused(true).event_interval(8).build().unwrap();
+        catch_unwind(AssertUnwindSafe(|| runtime.block_on(cell(call)))).is_ok()
+    };
+    judge("FakeEtcd", columns(exception).map(|call| (call, passes(call))).collect());
+}
+
+/// Tests a row in memory, and then on a real etcd. There all cells run at once, under names of their own.
+pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
+    in_memory(exception, async |call| cell(Stage::new(call, options).await).await);
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let etcd = Arc::new(Backend::Real(Etcd::start().await.unwrap()));
+        let passes = async |call| {
+            let stage = Stage::on(etcd.clone(), call, options).await;
+            (call, AssertUnwindSafe(cell(stage)).catch_unwind().await.is_ok())
+        };
+        judge("etcd", join_all(CALLS.iter().filter(|call| exception(call).is_none()).map(passes)).await);
+    });
+}
+
+fn columns(exception: Exception) -> impl Iterator<Item = &'static Call> {
+    CALLS.iter().filter(move |call| match exception(call) {
+        Some(why) => {
+            println!("{}: does not apply, {why}", call.name);
+            false
+        }
+        None => true,
+    })
+}
+
+fn judge(etcd: &str, cells: Vec<(&Call, bool)>) {
+    let mut broken = Vec::new();
+    for (call, has_passed) in cells {
+        if has_passed {
+            println!("{}: kept on {etcd}", call.name);
+        } else {
+            broken.push(call.name);
+        }
+    }
+    assert!(broken.is_empty(), "these calls break the promise on {etcd}: {broken:?}");
+}
+
+/// The arguments of the calls.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    pub(crate) limit: Duration,
+    /// Of permits, numbers and partitions.
+    pub(crate) count: u32,
+    pub(crate) period: Duration,
+    pub(crate) grace: Duration,
+}
+
+/// No test sees the end of a slot with this period.
+pub(crate) const USUAL: Options = Options {
+    limit: Duration::from_secs(30),
+    count: 1,
+    period: Duration::from_secs(100 * 365 * 24 * 3_600),
+    grace: Duration::ZERO,
+};
+
+/// One call, and the etcd that it talks to.
+pub(crate) struct Stage {
+    pub(crate) call: &'static Call,
+    pub(crate) caller: Arc<Caller>,
+    pub(crate) client: Client,
+    etcd: Arc<Backend>,
+}
+
+pub(crate) type Running = AbortOnDropHandle<Returned>;
+
+impl Stage {
+    pub(crate) async fn new(call: &'static Call, options: Options) -> Self {
+        let etcd = FakeEtcd::new();
+        etcd.latency(ROUND_TRIP / 2);
+        Self::on(Arc::new(Backend::Fake(etcd)), call, options).await
+    }
+
+    async fn on(etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
+        let is_virtual = matches!(*etcd, Backend::Fake(_));
+        let session = etcd.session(if is_virtual { TTL } else { LONG }).await.unwrap();
+        let caller = Caller {
+            name: call.name.to_owned(),
+            election: session.election(call.name).grace(options.grace),
+            session,
+            options,
+            is_virtual,
+            shutdown: CancellationToken::new(),
+            order: watch::Sender::new(Order::Wait),
+            runs: watch::Sender::default(),
+        };
+        Self { call, caller: Arc::new(caller), client: etcd.client().await.unwrap(), etcd }
+    }
+
+    /// Returns the same call in another replica.
+    pub(crate) async fn rival(&self) -> Self {
+        Self::on(self.etcd.clone(), self.call, self.caller.options).await
+    }
+
+    pub(crate) fn fake(&self) -> &FakeEtcd {
+        let Backend::Fake(etcd) = &*self.etcd else { panic!("this needs the etcd in memory") };
+        etcd
+    }
+
+    pub(crate) fn start(&self) -> Running {
+        AbortOnDropHandle::new(tokio::spawn((self.call.start)(self.caller.clone())))
+    }
+
+    /// Starts the call, and returns when its work runs.
+    pub(crate) async fn start_work(&self, order: Order) -> Running {
+        let running = self.start();
+        self.run(0).await;
+        self.order(order);
+        running
+    }
+
+    pub(crate) fn order(&self, order: Order) {
+        self.caller.order.send_replace(order);
+    }
+
+    /// Waits until the work is called for the time with this index.
+    pub(crate) async fn run(&self, index: usize) -> Run {
+        let mut runs = self.caller.runs.subscribe();
+        soon("the work begins", runs.wait_for(|runs| runs.len() > index)).await.unwrap()[index].clone()
+    }
+
+    pub(crate) fn runs(&self) -> usize {
+        self.caller.runs.borrow().len()
+    }
+
+    /// Returns the keys of the call's holds.
+    pub(crate) async fn keys(&self) -> Vec<Vec<u8>> {
+        let prefix = format!("{}/", self.caller.name);
+        let found = self.client.clone().get(prefix, Some(GetOptions::new().with_prefix())).await.unwrap();
+        found.kvs().iter().map(|kv| kv.key().to_vec()).collect()
+    }
+
+    /// Waits for `future`. In virtual time it must not take longer than `limit`. A real machine may be slow.
+    pub(crate) async fn within<F: Future>(&self, limit: Duration, what: &str, future: F) -> F::Output {
+        let begun = Instant::now();
+        let what = format!("{}: {what}", self.call.name);
+        let output = soon(&what, future).await;
+        assert!(!self.caller.is_virtual || begun.elapsed() <= limit, "{what} only after {:?}", begun.elapsed());
+        output
+    }
+}
+
+/// What the work does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Wait,
+    /// It never waits for anything that is not ready.
+    BeBusy,
+    Return,
+    ReturnAtEnding,
+    Panic,
+}
+
+/// One call of the work.
+#[derive(Clone)]
+pub(crate) struct Run {
+    /// It never fires if the work gets none.
+    pub(crate) ending: CancellationToken,
+    /// The work has returned, or was dropped.
+    pub(crate) over: CancellationToken,
+}
+
+/// A replica that makes a call.
+pub(crate) struct Caller {
+    pub(crate) name: String,
+    pub(crate) session: Session,
+    pub(crate) election: Election,
+    pub(crate) shutdown: CancellationToken,
+    options: Options,
+    is_virtual: bool,
+    order: watch::Sender<Order>,
+    runs: watch::Sender<Vec<Run>>,
+}
+
+impl Caller {
+    pub(crate) async fn work(&self) -> &'static str {
+        self.serve(CancellationToken::new()).await;
+        OUTPUT
+    }
+
+    pub(crate) async fn succeed(&self, ending: Option<CancellationToken>) -> Result<(), String> {
+        self.serve(ending.unwrap_or_default()).await;
+        Ok(())
+    }
+
+    pub(crate) async fn serve(&self, ending: CancellationToken) {
+        let run = Run { ending, over: CancellationToken::new() };
+        let _over = run.over.clone().drop_guard();
+        self.runs.send_modify(|runs| runs.push(run.clone()));
+        let order = *self.order.subscribe().wait_for(|order| *order != Order::Wait).await.unwrap();
+        match order {
+            Order::Wait => pending().await,
+            Order::BeBusy => busy(|| take_time(self.is_virtual)).await,
+            Order::Return => {}
+            Order::ReturnAtEnding => run.ending.cancelled().await,
+            Order::Panic => {
+                // The next run waits.
+                self.order.send_replace(Order::Wait);
+                panic!("{OUTPUT}");
+            }
+        }
+    }
+
+    pub(crate) fn limit(&self) -> Duration {
+        self.options.limit
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        self.options.count
+    }
+
+    pub(crate) fn period(&self) -> Duration {
+        self.options.period
+    }
+
+    pub(crate) fn mutex(&self) -> Mutex {
+        self.session.mutex(&self.name)
+    }
+
+    pub(crate) fn owner(&self) -> ReentrantMutex {
+        self.mutex().reentrant()
+    }
+
+    pub(crate) fn rwlock(&self) -> RwLock {
+        self.session.rwlock(&self.name)
+    }
+
+    pub(crate) fn semaphore(&self) -> Semaphore {
+        self.session.semaphore(&self.name, self.count())
+    }
+
+    pub(crate) fn numbers(&self) -> NumberPool {
+        self.session.numbers(&self.name, self.count())
+    }
+
+    pub(crate) fn job(&self) -> Once {
+        self.session.once(&self.name).grace(self.options.grace)
+    }
+
+    pub(crate) fn group(&self) -> Group {
+        self.session.group(&self.name)
+    }
+
+    pub(crate) fn partitions(&self) -> Partitions {
+        self.session.partitions(&self.name, self.count()).grace(self.options.grace)
+    }
+
+    pub(crate) fn viewer(&self) -> Viewer {
+        Viewer::new(self.session.client().clone())
+    }
+}
+
+/// Work with an endless backlog: each poll uses up tokio's budget, and asks for the next poll. It calls `step` in each
+/// poll that has found some budget.
+pub(crate) async fn busy(step: impl Fn()) {
+    poll_fn(|context| {
+        if has_budget_remaining() {
+            step();
+        }
+        while has_budget_remaining() {
+            let _ = pin!(consume_budget()).poll(context);
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
+}
+
+/// Virtual time passes by itself only while all tasks wait.
+pub(crate) fn take_time(is_virtual: bool) {
+    if is_virtual {
+        advance(ROUND_TRIP).now_or_never();
+    }
+}
