@@ -1,7 +1,8 @@
 //! Whole sessions under random faults, in virtual time. The simulator runs only engines. This also runs what surrounds
 //! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
-//! 1. Valid holds exclude each other, no waiter fails, and no fenced write is applied twice.
+//! 1. Valid holds exclude each other, no waiter fails, and no fenced write is applied twice. Work runs only under a valid
+//!    hold, however it behaves.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
 //! 4. Open sessions that do nothing have only their lease, their fence key and its watch.
@@ -13,6 +14,7 @@
 mod jobs;
 mod ledger;
 mod services;
+mod work;
 
 use std::cell::Cell;
 use std::fmt::{self, Debug};
@@ -31,7 +33,8 @@ use tracing_subscriber::fmt::format::Writer;
 
 use self::jobs::{JOBS, WRITTEN, work};
 use self::ledger::{Ledger, UNAVAILABLE, Weather};
-use self::services::{SERVICES, check_losses, serve};
+use self::services::{SERVICES, Service, check_losses, serve};
+use self::work::MANNERS;
 
 const SESSIONS: usize = 3;
 
@@ -43,7 +46,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[test]
 fn sessions_recover_from_every_storm() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
-    let (from, seeds) = (number("TENURE_FROM").unwrap_or(1), number("TENURE_STORMS").unwrap_or(30));
+    let from = number("TENURE_FROM").unwrap_or(1);
+    let seeds = number("TENURE_STORMS").unwrap_or(30);
     if seeds == 1 {
         tracing_subscriber::fmt()
             .with_max_level(tracing::Level::DEBUG)
@@ -74,26 +78,32 @@ fn virtual_time(log: &mut Writer<'_>) -> fmt::Result {
 }
 
 async fn run(seed: u64) {
-    let (etcd, mut rng) = (FakeEtcd::new(), Rng::with_seed(seed));
+    let etcd = FakeEtcd::new();
+    let mut rng = Rng::with_seed(seed);
     let client = etcd.client().await.unwrap();
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let tasks_of_etcd = tasks();
     let ledger = Arc::new(Ledger::new(rng.choice([Weather::Outages, Weather::Deletions, Weather::Rewinds]).unwrap()));
-    let (jobs, service) = (rng.choose_multiple(JOBS, 3), rng.choice(SERVICES).unwrap());
-    tracing::info!(?ledger.weather, ?jobs, ?service, "the storm begins");
-    let (mut sessions, mut workers, mut services) = (Vec::new(), JoinSet::new(), JoinSet::new());
+    let jobs = rng.choose_multiple(JOBS, 3);
+    let service = rng.choice(SERVICES).unwrap();
+    let manner = rng.choice(MANNERS).unwrap();
+    tracing::info!(?ledger.weather, ?jobs, ?service, ?manner, "the storm begins");
+    let mut sessions = Vec::new();
+    let mut services = JoinSet::new();
     for identity in 0..SESSIONS {
         let builder = Session::builder(etcd.client().await.unwrap()).identity(identity.to_string());
         // A datagram on loopback arrives before the virtual time goes on.
         let builder = if rng.bool() { builder.direct(Direct::bind("127.0.0.1:0")) } else { builder };
         let session = builder.ttl(Duration::from_secs(rng.u64(2..=10))).open().await.unwrap();
-        services.spawn(serve(service, session.clone(), ledger.clone()));
+        services.spawn(serve(service, manner, session.clone(), ledger.clone()));
         services.spawn(check_losses(session.clone(), ledger.clone()));
         sessions.push(session);
     }
-    becomes(service, true, async || service.works(&client, &ledger).await).await;
+    becomes((service, manner), true, async || service.works(&client, &ledger).await).await;
     etcd.latency(Duration::from_millis(1));
     etcd.jitter(Duration::from_millis(rng.choice([2, 20, 60]).unwrap()), seed);
+    ledger.storm.cancel();
+    let mut workers = JoinSet::new();
     for session in sessions.iter().cycle().take(rng.usize(2..8)) {
         workers.spawn(work(jobs.clone(), session.clone(), ledger.clone(), rng.fork()));
     }
@@ -104,8 +114,11 @@ async fn run(seed: u64) {
     etcd.delete("noise");
     ledger.calm.cancel();
     timeout(PATIENCE, workers.join_all()).await.unwrap_or_else(|_| panic!("one of {jobs:?} hangs"));
-    becomes("leases", Some(SESSIONS), async || leases(&client).await).await;
-    becomes(service, true, async || service.works(&client, &ledger).await).await;
+    // The records of a schedule have leases, too.
+    if service != Service::Schedule {
+        becomes("leases", Some(SESSIONS), async || leases(&client).await).await;
+    }
+    becomes((service, manner), true, async || service.works(&client, &ledger).await).await;
     ledger.shutdown.cancel();
     timeout(PATIENCE, services.join_all()).await.unwrap_or_else(|_| panic!("{service:?} hangs"));
 
@@ -128,7 +141,9 @@ async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, weather: We
     let fault = rng.u8(..11);
     tracing::info!(fault, ?length, session = session.identity(), "a fault begins");
     match (fault, weather) {
-        (0, Weather::Deletions) => drop(etcd.expire(session.lease_id())),
+        (0, Weather::Deletions) => {
+            etcd.expire(session.lease_id());
+        }
         (1 | 2, Weather::Deletions) => {
             if let Some(key) = rng.choice(keys(client).await.unwrap_or_default()) {
                 etcd.delete(key);
@@ -144,8 +159,16 @@ async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, weather: We
             };
             (0..rng.u8(..40)).map(write).collect::<JoinSet<_>>().join_all().await;
         }
-        (3, _) => (0..rng.u8(1..4)).for_each(|_| etcd.lose_next_reply()),
-        (4, _) => (0..rng.u8(1..4)).for_each(|_| etcd.fail_next(UNAVAILABLE, "etcdserver: no leader")),
+        (3, _) => {
+            for _ in 0..rng.u8(1..4) {
+                etcd.lose_next_reply();
+            }
+        }
+        (4, _) => {
+            for _ in 0..rng.u8(1..4) {
+                etcd.fail_next(UNAVAILABLE, "etcdserver: no leader");
+            }
+        }
         (10, _) => {
             for _ in 0..rng.u8(1..4) {
                 // A proxy has lost its member, after or before it passed the request on.

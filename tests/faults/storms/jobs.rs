@@ -38,7 +38,8 @@ pub(super) const WRITTEN: &str = "written";
 pub(super) async fn work(jobs: Vec<Job>, session: Session, ledger: Arc<Ledger>, rng: Rng) {
     let mut worker = Worker { session, ledger, rng };
     while !worker.ledger.calm.is_cancelled() {
-        let (job, limit) = (*worker.rng.choice(&jobs).unwrap(), a_while(&mut worker.rng));
+        let job = *worker.rng.choice(&jobs).unwrap();
+        let limit = a_while(&mut worker.rng);
         if worker.rng.bool() {
             worker.run(job).await;
         } else {
@@ -56,7 +57,9 @@ struct Worker {
 
 impl Worker {
     async fn run(&mut self, job: Job) -> Option<()> {
-        let (session, ledger, heads) = (self.session.clone(), self.ledger.clone(), self.rng.bool());
+        let session = self.session.clone();
+        let ledger = self.ledger.clone();
+        let heads = self.rng.bool();
         let (guard, share) = match job {
             Job::Lock if heads => (session.mutex("lock").lock().await.unwrap(), ALL),
             Job::Lock => {
@@ -115,7 +118,8 @@ impl Worker {
 
     /// Uses a hold for a while. Returns it unless it is lost.
     async fn hold<G: Deref<Target = Guard> + Send + Sync + 'static>(&mut self, hold: G, share: u32) -> Option<G> {
-        let (hold, time) = (Arc::new(hold), a_while(&mut self.rng) / 2);
+        let hold = Arc::new(hold);
+        let time = a_while(&mut self.rng) / 2;
         self.ledger.enter(hold.clone(), share);
         self.ledger.excuse(match self.rng.u8(..4) {
             0 => hold.verify().await,

@@ -3,8 +3,10 @@
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::SystemTime;
 
 use tenure::{Error, Guard, Loss};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// The share of an exclusive hold.
@@ -13,8 +15,9 @@ pub(super) const ALL: u32 = 100;
 pub(super) const UNAVAILABLE: i32 = 14;
 
 /// What can go wrong. Every weather has outages.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) enum Weather {
+    #[default]
     Outages,
     /// An operator deletes keys and revokes leases.
     Deletions,
@@ -23,20 +26,52 @@ pub(super) enum Weather {
 
 type Hold = dyn Deref<Target = Guard> + Send + Sync;
 
+#[derive(Default)]
 pub(super) struct Ledger {
     pub(super) weather: Weather,
+    /// The faults have begun.
+    pub(super) storm: CancellationToken,
     /// The last fault has ended.
     pub(super) calm: CancellationToken,
     pub(super) shutdown: CancellationToken,
     /// The keys that the observer of each session has seen last.
     pub(super) seen: Mutex<HashMap<String, Vec<String>>>,
     holds: Mutex<Vec<(Weak<Hold>, u32)>>,
+    /// The name and the key of each hold under which the work of a service runs.
+    pub(super) working: Mutex<Vec<(String, String)>>,
+    /// When the last slot of the schedule was due, and when its work has ended.
+    pub(super) last_slot: Mutex<Option<(SystemTime, Instant)>>,
+}
+
+/// Work that is in the ledger until this is dropped.
+pub(super) struct Working<'a> {
+    ledger: &'a Ledger,
+    key: &'a str,
+}
+
+impl Drop for Working<'_> {
+    fn drop(&mut self) {
+        self.ledger.working.lock().unwrap().retain(|(_, key)| key != self.key);
+    }
 }
 
 impl Ledger {
     pub(super) fn new(weather: Weather) -> Self {
-        let (calm, shutdown, seen, holds) = Default::default();
-        Self { weather, calm, shutdown, seen, holds }
+        Self { weather, ..Self::default() }
+    }
+
+    /// Records work under an exclusive hold, and checks that the work of the last holder has been dropped.
+    pub(super) fn begin_work<'a>(&'a self, guard: &'a Guard) -> Working<'a> {
+        let overlaps = self.working.lock().unwrap().iter().any(|(name, _)| name == guard.name());
+        assert!(!overlaps || self.weather != Weather::Outages, "{} works beside another", guard.key());
+        self.working.lock().unwrap().push((guard.name().to_owned(), guard.key().to_owned()));
+        Working { ledger: self, key: guard.key() }
+    }
+
+    /// Records the end of a slot's work, and checks that no later slot has come before it.
+    pub(super) fn end_slot(&self, due: SystemTime) {
+        let last = self.last_slot.lock().unwrap().replace((due, Instant::now()));
+        assert!(last.is_none_or(|(last, _)| last <= due) || self.weather != Weather::Outages, "a slot is out of order");
     }
 
     /// Records a hold of a share of its lock, and checks that there is room for it.

@@ -1,35 +1,44 @@
 //! What every session runs from the start of a storm to its end.
 
 use std::collections::HashSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tenure::etcd_client::Client;
-use tenure::{Health, Observation, Session};
+use tenure::{Error, Health, Leadership, Observation, Partition, ScheduledSlot, Session};
+use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
 use super::ledger::{ALL, Ledger};
+use super::work::Manner;
 use super::{SESSIONS, records};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Service {
     Leader,
     Partitions,
+    Schedule,
+    Numbers,
     Group,
     Registration,
 }
 
-pub(super) const SERVICES: [Service; 4] = [Service::Leader, Service::Partitions, Service::Group, Service::Registration];
+pub(super) const SERVICES: [Service; 6] = {
+    use Service::*;
+    [Leader, Partitions, Schedule, Numbers, Group, Registration]
+};
 
 const NAME: &str = "service";
+const GRACE: Duration = Duration::from_millis(500);
+const PERIOD: Duration = Duration::from_secs(3);
 
-pub(super) async fn serve(service: Service, session: Session, ledger: Arc<Ledger>) {
-    let (shutdown, identity) = (ledger.shutdown.clone(), session.identity());
-    let hold = |hold, ending: CancellationToken| {
-        ledger.enter(hold, ALL);
-        ending.cancelled_owned()
-    };
+pub(super) async fn serve(service: Service, manner: Manner, session: Session, ledger: Arc<Ledger>) {
+    let ledger = &*ledger;
+    let shutdown = ledger.shutdown.clone();
+    let identity = session.identity();
     match service {
         Service::Leader => {
             let election = session.election(NAME).priority(identity.parse().unwrap()).min_term(Duration::from_secs(1));
@@ -37,19 +46,49 @@ pub(super) async fn serve(service: Service, session: Session, ledger: Arc<Ledger
                 Observation::Leader(leader) => vec![leader.key().to_owned()],
                 Observation::Vacant => vec![],
             });
-            let leading = election.run("", shutdown, |term| hold(term.clone(), term.ending()));
-            tokio::join!(leading, observe(leaders, identity, &ledger)).0.unwrap();
+            let work = |term: Arc<Leadership>| async move {
+                ledger.enter(term.clone(), ALL);
+                manner.work(&term, term.ending(), ledger).await;
+            };
+            let leading = async {
+                while let Err(error) = election.clone().grace(GRACE).run("", shutdown.clone(), work).await {
+                    assert!(matches!(error, Error::Panicked { .. }), "{error}");
+                }
+            };
+            tokio::join!(leading, observe(leaders, identity, ledger));
         }
         Service::Partitions => {
-            let partitions = session.partitions(NAME, 4);
-            partitions.run("", shutdown, |partition| hold(partition.clone(), partition.ending())).await.unwrap();
+            let work = |partition: Arc<Partition>| async move {
+                ledger.enter(partition.clone(), ALL);
+                manner.work(&partition, partition.ending(), ledger).await;
+            };
+            session.partitions(NAME, 4).grace(GRACE).run("", shutdown, work).await.unwrap();
+        }
+        Service::Schedule => {
+            let work = |slot: Arc<ScheduledSlot>| async move {
+                // Busy work would keep the budget from a timer that is polled after it, but `timeout` allows for that.
+                let _ = timeout(PERIOD / 3, manner.work(&slot, slot.ending(), ledger)).await;
+                ledger.end_slot(slot.due());
+                Ok::<_, Error>(())
+            };
+            let schedule = session.once(NAME).grace(GRACE).keep(PERIOD).claim_every(PERIOD).unwrap();
+            schedule.run(shutdown, work).await.unwrap();
+        }
+        Service::Numbers => {
+            let numbers = session.numbers(NAME, 2);
+            while !shutdown.is_cancelled() {
+                let working = numbers.with(async |number| manner.work(number, CancellationToken::new(), ledger).await);
+                if let Some(Ok(worked)) = shutdown.run_until_cancelled(AssertUnwindSafe(working).catch_unwind()).await {
+                    ledger.excuse(worked);
+                }
+            }
         }
         Service::Group => {
             let member = session.group(NAME).join("outdated").await.unwrap();
             member.update("").await.unwrap();
             let members = session.group(NAME).observe().await.unwrap();
             let members = members.map(|all| all.unwrap().iter().map(|member| member.key().to_owned()).collect());
-            observe(members, identity, &ledger).await;
+            observe(members, identity, ledger).await;
             ledger.excuse(member.leave().await);
         }
         Service::Registration => {
@@ -86,11 +125,14 @@ impl Service {
         let keys: Vec<_> = found.iter().map(|kv| kv.key_str().unwrap().to_owned()).collect();
         let held: Vec<_> = ledger.valid().iter().map(|(hold, _)| hold.key().to_owned()).collect();
         let names: HashSet<_> = ledger.valid().iter().map(|(hold, _)| hold.name().to_owned()).collect();
+        let working = ledger.working.lock().unwrap().clone();
         let all_see = |keys| ledger.seen.lock().unwrap().values().filter(|seen| *seen == keys).count() == SESSIONS;
         held.iter().all(|key| keys.contains(key))
             && match self {
                 Self::Leader => held.len() == 1 && all_see(&held),
                 Self::Partitions => held.len() == 4 && names.len() == 4,
+                Self::Schedule => ledger.last_slot.lock().unwrap().is_some_and(|(_, ended)| ended.elapsed() < PERIOD),
+                Self::Numbers => working.len() == 2 && working.iter().all(|(_, key)| keys.contains(key)),
                 Self::Group => keys.len() == SESSIONS && all_see(&keys),
                 Self::Registration => keys.len() == SESSIONS,
             }
