@@ -32,7 +32,8 @@ async fn report(slot: Arc<ScheduledSlot>) -> anyhow::Result<()> {
 fn shutdown() -> std::io::Result<CancellationToken> {
     let shutdown = CancellationToken::new();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let (mut signal, shutdown) = (signal(kind)?, shutdown.clone());
+        let mut signal = signal(kind)?;
+        let shutdown = shutdown.clone();
         tokio::spawn(async move { signal.recv().await.map(|()| shutdown.cancel()) });
     }
     Ok(shutdown)

@@ -75,7 +75,8 @@ impl Replica {
     async fn start(endpoints: &[String], name: &str, slow: u64) -> anyhow::Result<Self> {
         let client = Client::connect(endpoints, Some(connect_options())).await?;
         let session = Session::builder(client.clone()).identity(name).ttl(Duration::from_secs(5)).open().await?;
-        let (election, shutdown) = (session.election("examples/rolling"), CancellationToken::new());
+        let election = session.election("examples/rolling");
+        let shutdown = CancellationToken::new();
         let read = format!("examples/read/{name}");
         let published = session.register(&read, "0").await?;
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(follow(client, published, slow)));

@@ -37,7 +37,8 @@ async fn main() -> anyhow::Result<()> {
             5 => (config.enqueue_write().await?, true),
             _ => (config.enqueue_read().await?, false),
         };
-        let (client, reading) = (client.clone(), reading.clone());
+        let client = client.clone();
+        let reading = reading.clone();
         tasks.spawn(async move {
             let guard = ticket.granted().await?;
             if writes {
@@ -71,7 +72,8 @@ async fn change(guard: &Guard, version: u32) -> tenure::Result<()> {
 
 /// Reads with two requests. Only the lock makes sure that they belong together.
 async fn read(mut client: Client) -> anyhow::Result<String> {
-    let (host, port) = (client.get(HOST, None).await?, client.get(PORT, None).await?);
+    let host = client.get(HOST, None).await?;
+    let port = client.get(PORT, None).await?;
     let host = host.kvs().first().context("there is no host")?.value_str()?.to_owned();
     let port = port.kvs().first().context("there is no port")?.value_str()?.to_owned();
     ensure!(host.strip_prefix("host") == port.strip_prefix("port"), "{host} and {port} do not belong together");

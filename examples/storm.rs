@@ -55,7 +55,8 @@ const TOLERANCE: f64 = 0.05;
 fn main() -> anyhow::Result<()> {
     let seed = env::args().nth(1).map_or(Ok(1), |seed| seed.parse())?;
     let mut table = Table { rng: Rng::with_seed(seed), apart: 0 };
-    let (sessions, ttl) = (f64::from(SESSIONS), TTL.as_secs_f64());
+    let sessions = f64::from(SESSIONS);
+    let ttl = TTL.as_secs_f64();
     let interval = renewal_times::interval(TTL, true).as_secs_f64();
 
     println!(
@@ -109,7 +110,8 @@ impl Table {
 /// Renewals in the busiest second after all sessions have been started, which happens within `start` seconds. `first`
 /// says after which share of its time a session renews first.
 fn busiest(rng: &mut Rng, start: f64, interval: f64, first: impl Fn(&mut Rng) -> f64) -> f64 {
-    let (from, until) = (start.ceil(), (start + 4.0 * interval).floor());
+    let from = start.ceil();
+    let until = (start + 4.0 * interval).floor();
     let mut seconds = vec![0_u32; until as usize + 1];
     for _ in 0..SESSIONS {
         let started = Moment(Duration::from_secs_f64(rng.f64() * start));

@@ -17,8 +17,10 @@ const PATIENCE: Duration = Duration::from_secs(3);
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
-    let (nightly, hourly) = (Session::connect(&etcd.endpoints).await?, Session::connect(&etcd.endpoints).await?);
-    let (theirs, ours) = (nightly.mutex("examples/try"), hourly.mutex("examples/try"));
+    let nightly = Session::connect(&etcd.endpoints).await?;
+    let hourly = Session::connect(&etcd.endpoints).await?;
+    let theirs = nightly.mutex("examples/try");
+    let ours = hourly.mutex("examples/try");
 
     // Now, or not at all. If the lock is not free, `try_lock` usually only reads.
     let guard = theirs.try_lock().await?.ok_or_else(|| anyhow::anyhow!("somebody else holds examples/try"))?;

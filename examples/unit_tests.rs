@@ -55,8 +55,10 @@ fn start(session: &Session, shutdown: &CancellationToken) -> Receiver<bool> {
 /// Shows a fail-over in virtual time.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> anyhow::Result<()> {
-    let (etcd, begun) = (FakeEtcd::new(), Instant::now());
-    let (first, second) = (etcd.session(TTL).await?, etcd.session(TTL).await?);
+    let etcd = FakeEtcd::new();
+    let begun = Instant::now();
+    let first = etcd.session(TTL).await?;
+    let second = etcd.session(TTL).await?;
     let mut first_leads = start(&first, &CancellationToken::new());
     first_leads.wait_for(|active| *active).await?;
     println!("{:>5.1} s  the first replica leads", begun.elapsed().as_secs_f64());

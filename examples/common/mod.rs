@@ -28,7 +28,8 @@ pub(crate) async fn etcd() -> anyhow::Result<Cluster> {
 
 /// Fires when this process is asked to stop: by Ctrl-C (SIGINT), or by its supervisor (SIGTERM).
 pub(crate) fn shutdown() -> anyhow::Result<CancellationToken> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let shutdown = CancellationToken::new();
     let fired = shutdown.clone();
     tokio::spawn(async move {

@@ -22,7 +22,8 @@ const HANDOVER: Duration = Duration::from_millis(250);
 const LOOK: Duration = Duration::from_secs(1);
 
 pub(crate) async fn tell(mut stage: Stage, session: &Session) -> anyhow::Result<Timeline> {
-    let (election, mutex) = (session.election(ELECTION), session.mutex(MUTEX));
+    let election = session.election(ELECTION);
+    let mutex = session.mutex(MUTEX);
 
     stage.timeline.title("Three replicas elect a leader");
     stage.note("demo", &format!("etcd at {}, leases of {TTL:?}", stage.endpoints.join(", ")), None);
@@ -114,7 +115,8 @@ async fn pass_around(stage: &mut Stage, mutex: &Mutex, guard: Guard) -> anyhow::
     }
     println!("\n{:>10}{:<12} {:>15}      {:<12} {:>6}", "", "queued", "create revision", "held", "token");
     for (waiter, holder) in queue.iter().zip(&holders) {
-        let (created, token) = (i64::from(waiter.token()), holder.token.context("a holder has a token")?);
+        let created = i64::from(waiter.token());
+        let token = holder.token.context("a holder has a token")?;
         println!("{:>10}{:<12} {created:>15}      {:<12} {token:>6}", "", waiter.identity(), holder.who);
         ensure!(created == token, "{} holds with another token than it queued with", holder.who);
     }

@@ -42,7 +42,9 @@ async fn main() -> anyhow::Result<()> {
 
     println!("Three replicas start.");
     let start = |name: &str| Replica::start(name, &etcd.endpoints);
-    let (mut one, mut two, mut three) = (start("idx-1")?, start("idx-2")?, start("idx-3")?);
+    let mut one = start("idx-1")?;
+    let mut two = start("idx-2")?;
+    let mut three = start("idx-3")?;
     settle(&partitions, &["idx-1", "idx-2", "idx-3"]).await?;
 
     println!("idx-1 is killed. Its lease expires within {} s, then the others have its share.", TTL.as_secs());

@@ -30,7 +30,8 @@ pub(crate) async fn run(name: &str) -> anyhow::Result<()> {
 
 /// The work on one partition.
 async fn index(partition: Arc<Partition>, name: &str) {
-    let (ending, key) = (partition.ending(), format!("{INDEXED}{}", partition.index()));
+    let ending = partition.ending();
+    let key = format!("{INDEXED}{}", partition.index());
     for document in 1.. {
         // Applied only while this replica has the partition.
         let progress = format!("{name} document {document} token {}", partition.token());

@@ -116,13 +116,15 @@ async fn ready(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
 
 async fn leader(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
     if let Some(term) = replica.election.term().filter(|term| term.is_valid()) {
-        let (token, certain) = (term.token().to_string(), term.deadline().remaining().as_secs_f64());
+        let token = term.token().to_string();
+        let certain = term.deadline().remaining().as_secs_f64();
         let leader = json!({ "leader": replica.address, "token": token, "certain_for_seconds": certain });
         return (StatusCode::OK, Json(leader));
     }
     match &*replica.seen.borrow() {
         Some(leader) => {
-            let (address, token) = (String::from_utf8_lossy(leader.value()), leader.token().to_string());
+            let address = String::from_utf8_lossy(leader.value());
+            let token = leader.token().to_string();
             let leader = json!({ "leader": address, "token": token, "certain_for_seconds": 0 });
             (StatusCode::OK, Json(leader))
         }

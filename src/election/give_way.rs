@@ -23,12 +23,12 @@ pub(crate) const ANSWERS: &str = "consent";
 
 /// A leader's request. The create revision of its key identifies it.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Request {
+pub(crate) struct TransferRequest {
     /// Who is to lead next.
     pub(crate) to: Box<str>,
     /// The tokens of the candidates that must let the successor pass.
     pub(crate) asked: Vec<i64>,
-    pub(crate) stage: Stage,
+    pub(crate) stage: TransferStage,
     /// It repeats another request for earlier releases. Nobody else has to read it.
     #[serde(default, skip_serializing)]
     pub(crate) repeats: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Request {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Stage {
+pub(crate) enum TransferStage {
     /// Will you let it pass?
     #[serde(alias = "asked")]
     Prepare,
@@ -45,12 +45,12 @@ pub(crate) enum Stage {
     Commit,
 }
 
-impl Request {
+impl TransferRequest {
     /// The same for earlier releases. They know the words `asked` and `decided`, and ignore a request with others.
     pub(crate) fn repeated(&self) -> Vec<u8> {
         let stage = match self.stage {
-            Stage::Prepare => "asked",
-            Stage::Commit => "decided",
+            TransferStage::Prepare => "asked",
+            TransferStage::Commit => "decided",
         };
         to_bytes(&serde_json::json!({ "to": self.to, "asked": self.asked, "stage": stage, "repeats": true }))
     }
@@ -58,7 +58,7 @@ impl Request {
 
 /// A candidate's agreement.
 #[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct Consent {
     pub(crate) request: i64,
     pub(crate) token: i64,
 }
@@ -119,7 +119,8 @@ impl Candidacy {
             };
             if !claim.has_reached(Progress::Granted) {
                 tracing::info!(name = queue.as_str(), "a candidate gives way, and stands at the back");
-                (*claim, self.said) = (next, None);
+                *claim = next;
+                self.said = None;
             }
         }
     }
@@ -132,11 +133,13 @@ impl Candidacy {
                     Ok(_) => return self.next.take().expect("the claim has just queued"),
                     Err(error) => tracing::warn!(name = queue.as_str(), %error, "a candidate cannot give way"),
                 }
-                (self.next, self.said) = (None, None);
+                self.next = None;
+                self.said = None;
             }
             if let Err(error) = self.listen(queue, place).await {
                 tracing::warn!(name = queue.as_str(), %error, "a candidate cannot be asked to give way");
-                (self.requests, self.said) = (None, None);
+                self.requests = None;
+                self.said = None;
                 return pending().await;
             }
         }
@@ -144,27 +147,30 @@ impl Candidacy {
 
     /// Answers, until there is a place to give way to.
     async fn listen(&mut self, queue: &QueueHandle, place: &PlaceView) -> Result<()> {
-        let (core, name) = (queue.session().core(), queue.name()?);
+        let core = queue.session().core();
+        let name = queue.name()?;
         let prefix = name.beside(REQUESTS);
         let requests = self.requests.get_or_insert_with(|| ListWatch::over_prefix(core, prefix.clone()));
-        let (token, lease) = (place.status().created.expect("it is in the queue"), &place.lease);
+        let token = place.status().created.expect("it is in the queue");
+        let lease = &place.lease;
         // The leader may see a new key of the candidate before the candidate knows of it.
-        if self.read_for.replace((token, lease.id)).is_some_and(|last| last != (token, lease.id)) {
+        if self.read_for.is_some_and(|last| last != (token, lease.id)) {
             requests.read_again();
         }
+        self.read_for = Some((token, lease.id));
         while self.next.is_none() {
             let found = requests.next().await?;
-            let messages = messages::<Request>(&prefix, &found).into_iter();
+            let messages = messages::<TransferRequest>(&prefix, &found).into_iter();
             // That of a leader that is gone may still be there.
-            let asks = |(_, request): &(Revision, Request)| request.asked.contains(&token) && !request.repeats;
+            let asks = |(_, request): &(Revision, TransferRequest)| request.asked.contains(&token) && !request.repeats;
             let newest = messages.filter(asks).max_by_key(|(created, _)| *created);
-            let Some((request, Request { to, stage, .. })) = newest else {
+            let Some((request, TransferRequest { to, stage, .. })) = newest else {
                 self.said = None;
                 continue;
             };
             let agreed = self.said.as_ref().is_some_and(|said| (said.request, said.lease) == (request, lease.id));
             match stage {
-                Stage::Prepare if !agreed => {
+                TransferStage::Prepare if !agreed => {
                     tracing::debug!(
                         name = queue.as_str(),
                         to = &*printable(&to),
@@ -173,12 +179,12 @@ impl Candidacy {
                     );
                     let note = OwnKey::message(core, lease, name.beside(ANSWERS));
                     let said = Said { request, lease: lease.id, note };
-                    let answer = to_bytes(&Answer { request, token });
+                    let answer = to_bytes(&Consent { request, token });
                     // An answer that cannot be written is none.
                     let _ = self.said.insert(said).note.write_soon(answer).await;
                 }
-                Stage::Commit if agreed => self.next = Some(Claim::new(queue.session(), place.wish.clone())),
-                Stage::Prepare | Stage::Commit => {}
+                TransferStage::Commit if agreed => self.next = Some(Claim::new(queue.session(), place.wish.clone())),
+                TransferStage::Prepare | TransferStage::Commit => {}
             }
         }
         Ok(())
@@ -209,10 +215,11 @@ mod tests {
     impl Candidate {
         async fn new() -> Self {
             let etcd = FakeEtcd::new();
-            let (client, session) =
-                (etcd.client().await.unwrap(), etcd.session(Duration::from_secs(60)).await.unwrap());
+            let client = etcd.client().await.unwrap();
+            let session = etcd.session(Duration::from_secs(60)).await.unwrap();
             let term = session.election("e").campaign("").await.unwrap();
-            let (queue, claim) = (QueueHandle::new(&session, "e"), Claim::new(&session, term.place().wish.clone()));
+            let queue = QueueHandle::new(&session, "e");
+            let claim = Claim::new(&session, term.place().wish.clone());
             Self { etcd, client, queue, claim, candidacy: Candidacy::default(), _term: term }
         }
 
@@ -221,8 +228,12 @@ mod tests {
             while self.etcd.revision() + 1 < revision {
                 self.client.put("other", "", None).await.unwrap();
             }
-            let request =
-                Request { to: "heir".into(), asked: (0..100).collect(), stage: Stage::Prepare, repeats: false };
+            let request = TransferRequest {
+                to: "heir".into(),
+                asked: (0..100).collect(),
+                stage: TransferStage::Prepare,
+                repeats: false,
+            };
             self.client.put("~session/transfer/e/0-0", to_bytes(&request), None).await.unwrap();
         }
 
@@ -233,7 +244,7 @@ mod tests {
 
         /// Enters the queue, and waits. The time is virtual, so a second is long enough. Returns the answer for the key
         /// that it has now.
-        async fn answer(&mut self) -> Option<Answer> {
+        async fn answer(&mut self) -> Option<Consent> {
             self.claim.reach(Progress::Queued).await.unwrap();
             let place = self.claim.place().unwrap().clone();
             tokio::select! {
@@ -243,7 +254,7 @@ mod tests {
             let prefix = "~session/consent/e/";
             let found = self.client.get(prefix, Some(GetOptions::new().with_prefix())).await.unwrap();
             let token = place.status().created.unwrap();
-            let mut answers = messages::<Answer>(prefix, found.kvs()).into_iter().map(|(_, answer)| answer);
+            let mut answers = messages::<Consent>(prefix, found.kvs()).into_iter().map(|(_, answer)| answer);
             answers.find(|answer| answer.token == token)
         }
     }

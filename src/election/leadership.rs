@@ -28,7 +28,8 @@ pub struct Leadership {
 impl Grant for Leadership {
     fn of(guard: Guard, _: Seal) -> Self {
         let ending = CancellationToken::new();
-        let (ended, mut health) = (guard.ended(), guard.session().health());
+        let ended = guard.ended();
+        let mut health = guard.session().health();
         // Fires however the task ends: with its runtime, at the worst.
         let fires = ending.clone().drop_guard();
         // A term that begins while renewals fail may still be a good one.

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::Stream;
 
 pub use self::step::Observation;
-use self::step::{Event, State, What, step};
+use self::step::{Event, ObserverState, What, step};
 use super::Leader;
 use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
@@ -86,7 +86,7 @@ struct Observer {
     epoch: Epoch,
     name: Arc<Name>,
     consumer: mpsc::Sender<Result<Observation>>,
-    state: State,
+    state: ObserverState,
     /// What a read showed after a watch went on where the last one was.
     resumed: Option<Event>,
     /// The consumer has missed something. It gets the present state when it has room.
@@ -133,8 +133,16 @@ impl Observer {
     fn new(requests: Requests, silence: Duration, name: Arc<Name>) -> (Self, Observations) {
         let (consumer, seen) = mpsc::channel(BACKLOG);
         let epoch = requests.kv.epoch();
-        let observer =
-            Self { requests, silence, epoch, name, consumer, state: State::default(), resumed: None, behind: false };
+        let observer = Self {
+            requests,
+            silence,
+            epoch,
+            name,
+            consumer,
+            state: ObserverState::default(),
+            resumed: None,
+            behind: false,
+        };
         (observer, Observations { seen, _session: None })
     }
 
@@ -177,7 +185,9 @@ impl Observer {
                     "compacted".to_owned()
                 }
                 Break::Rewound => {
-                    (self.epoch, self.state.revision, afresh) = (self.requests.kv.epoch(), 0, true);
+                    self.epoch = self.requests.kv.epoch();
+                    self.state.revision = 0;
+                    afresh = true;
                     "the history was rewound".to_owned()
                 }
                 Break::Broken(why) => {
@@ -194,7 +204,9 @@ impl Observer {
     /// Follows one watch until it breaks.
     async fn follow(&mut self, mut stream: WatchStream, resume: Option<i64>) -> Break {
         self.resumed = None;
-        let (mut heard, consumer, epoch) = (Instant::now(), self.consumer.clone(), self.epoch.clone());
+        let mut heard = Instant::now();
+        let consumer = self.consumer.clone();
+        let epoch = self.epoch.clone();
         loop {
             tokio::select! {
                 biased;

@@ -63,7 +63,8 @@ impl Preference {
 
     /// Announces a candidate's priority whenever its lease has been safe for `probation`, until this is dropped.
     pub(super) async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
-        let (core, mut health) = (queue.session().core(), queue.session().health());
+        let core = queue.session().core();
+        let mut health = queue.session().health();
         // The campaign reports a bad name and a closed session.
         while self.priority > 0
             && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
@@ -91,10 +92,13 @@ impl Preference {
     /// Completes when the term has lasted its minimum, and a candidate with a higher priority is next in the queue.
     pub(super) async fn outranked(self, queue: &QueueHandle, term: &Leadership) {
         sleep(self.min_term).await;
-        let (mut logged, mut delays) = (None, retry::delays_up_to(queue.session().ttl()));
+        let mut logged = None;
+        let mut delays = retry::delays_up_to(queue.session().ttl());
         // Boxed, since every `run` would carry these kilobytes.
         while let Err(error) = Box::pin(self.make_way(queue, term)).await {
-            if logged.replace(error.to_string()) != logged {
+            let said = Some(error.to_string());
+            if said != logged {
+                logged = said;
                 tracing::warn!(name = queue.as_str(), %error, "the leader cannot hand over to a higher priority");
             }
             sleep(delays.next()).await;
@@ -103,7 +107,8 @@ impl Preference {
 
     /// Waits for better candidates, and makes the best one that can be reached the next in the queue.
     async fn make_way(self, queue: &QueueHandle, term: &Leadership) -> Result<()> {
-        let (core, name) = (queue.session().core(), queue.name()?);
+        let core = queue.session().core();
+        let name = queue.name()?;
         let prefix = name.beside(ROOM);
         let mut announcements = ListWatch::over_prefix(core, prefix.clone());
         let mut delays = retry::delays_up_to(queue.session().ttl());

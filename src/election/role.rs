@@ -40,7 +40,8 @@ impl Election {
     /// use tenure::Role;
     /// use tokio_util::sync::CancellationToken;
     ///
-    /// let (election, shutdown) = (session.election("scheduler"), CancellationToken::new());
+    /// let election = session.election("scheduler");
+    /// let shutdown = CancellationToken::new();
     /// let mut role = election.role();
     /// let work = |term: std::sync::Arc<tenure::Leadership>| async move { term.ending().cancelled().await };
     /// let running = tokio::spawn(election.run("10.0.0.7:8080", shutdown.clone(), work));
@@ -104,7 +105,9 @@ impl Follower {
                 }
                 _ => Role::Unknown,
             };
-            self.role.send_if_modified(|now| std::mem::replace(now, role.clone()) != role);
+            if *self.role.borrow() != role {
+                self.role.send_replace(role);
+            }
             let ended = leading.map(|term| term.ended());
             let ended = pin!(async {
                 match ended {

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::leadership::Leadership;
-use crate::election::give_way::{ANSWERS, Answer, REQUESTS, Request, Stage, messages, to_bytes};
+use crate::election::give_way::{ANSWERS, Consent, REQUESTS, TransferRequest, TransferStage, messages, to_bytes};
 use crate::error::{Error, Result, Verdict};
 use crate::guard::Ending;
 use crate::lock::queue_handle::QueueHandle;
@@ -127,18 +127,18 @@ impl Transfer<'_> {
         let note = || OwnKey::message(core, self.term.held_lease(), name.beside(REQUESTS));
         let notes = [note(), note()];
         let write = async |stage| {
-            let asked = if stage == Stage::Prepare { &asked } else { &between };
+            let asked = if stage == TransferStage::Prepare { &asked } else { &between };
             let asked = asked.iter().map(|waiter| waiter.token().0).collect();
-            let request = Request { to: self.to.into(), asked, stage, repeats: false };
+            let request = TransferRequest { to: self.to.into(), asked, stage, repeats: false };
             let first = notes[0].write_soon(to_bytes(&request)).await?;
             let repeated = notes[1].write_soon(request.repeated()).await?;
             Ok::<_, Error>([first, repeated])
         };
-        let requests = write(Stage::Prepare).await?;
+        let requests = write(TransferStage::Prepare).await?;
         self.hear(requests, &asked).await?;
         // Nobody moves for one that is gone.
         self.heir_stands(&heir).await?;
-        write(Stage::Commit).await?;
+        write(TransferStage::Commit).await?;
         let moved = timeout(self.limit(), wait_deleted(core, between.iter().map(key).collect())).await;
         if moved.is_err() {
             let queue = self.queue.list(Read::Keys).await?;
@@ -192,7 +192,7 @@ impl Transfer<'_> {
                         continue;
                     }
                 };
-                let found = messages::<Answer>(&prefix, &answers);
+                let found = messages::<Consent>(&prefix, &answers);
                 let yes =
                     |token| found.iter().any(|(_, answer)| answer.token == token && requests.contains(&answer.request));
                 silent.retain(|waiter| !yes(waiter.token().0));

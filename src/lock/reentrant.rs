@@ -64,25 +64,25 @@ use crate::sync::lock;
 #[must_use = "a handle does nothing until it is locked"]
 pub struct ReentrantMutex {
     mutex: Mutex,
-    owner: Arc<Owner>,
+    owner: Arc<ReentrantOwner>,
 }
 
 /// The state that all clones share.
 #[derive(Default)]
-struct Owner {
-    state: sync::Mutex<State>,
+struct ReentrantOwner {
+    state: sync::Mutex<OwnerState>,
     /// A `try_lock` has got the lock.
     got: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct OwnerState {
     hold: LastHold,
     waiting: Option<WeakShared<CommonPlace>>,
 }
 
 /// The common place of all clones that wait.
-type CommonPlace = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+type CommonPlace = Pin<Box<dyn Future<Output = WaitEnd> + Send>>;
 
 /// Waits in the common place.
 type Locking = Pin<Box<dyn Future<Output = Result<Guard>> + Send>>;
@@ -98,14 +98,14 @@ impl Drop for Turn {
 }
 
 #[derive(Clone)]
-enum Outcome {
+enum WaitEnd {
     /// Kept until everybody who waits has a guard of the same hold.
     Granted(Arc<Guard>),
     /// The first who takes the error returns it. The others ask again.
     Failed(Arc<sync::Mutex<Option<Error>>>),
 }
 
-impl Outcome {
+impl WaitEnd {
     fn failed(error: Error) -> Self {
         Self::Failed(Arc::new(sync::Mutex::new(Some(error))))
     }
@@ -142,8 +142,8 @@ impl ReentrantMutex {
             };
             let answer = match waiting.await {
                 // Lost by now, if there is none to share.
-                Outcome::Granted(guard) => LastHold::of(&guard).share(self.mutex.session()).map(Ok),
-                Outcome::Failed(error) => lock(&error).take().map(Err),
+                WaitEnd::Granted(guard) => LastHold::of(&guard).share(self.mutex.session()).map(Ok),
+                WaitEnd::Failed(error) => lock(&error).take().map(Err),
             };
             if let Some(answer) = answer {
                 return answer;
@@ -230,7 +230,7 @@ impl ReentrantMutex {
             let waiting = AbortOnDropHandle::new(self.mutex.session().core().runtime.spawn(waiting));
             let waiting = async move {
                 let _turn = turn;
-                waiting.await.unwrap_or_else(|_| Outcome::failed(Error::Closed))
+                waiting.await.unwrap_or_else(|_| WaitEnd::failed(Error::Closed))
             };
             let waiting = (Box::pin(waiting) as CommonPlace).shared();
             state.waiting = waiting.downgrade();
@@ -238,7 +238,7 @@ impl ReentrantMutex {
         }))
     }
 
-    async fn wait(self, turn: Arc<sync::Mutex<Option<Locking>>>) -> Outcome {
+    async fn wait(self, turn: Arc<sync::Mutex<Option<Locking>>>) -> WaitEnd {
         let mut turn = poll_fn(|context| match &mut *lock(&turn) {
             Some(turn) => turn.as_mut().poll(context),
             None => Poll::Pending,
@@ -247,16 +247,16 @@ impl ReentrantMutex {
             let mut got = pin!(self.owner.got.notified());
             got.as_mut().enable();
             if let Some(guard) = self.share() {
-                return Outcome::Granted(Arc::new(guard));
+                return WaitEnd::Granted(Arc::new(guard));
             }
             tokio::select! {
                 biased;
                 guard = &mut turn => return match guard {
                     Ok(guard) => {
                         self.keep(&guard);
-                        Outcome::Granted(Arc::new(guard))
+                        WaitEnd::Granted(Arc::new(guard))
                     }
-                    Err(error) => Outcome::failed(error),
+                    Err(error) => WaitEnd::failed(error),
                 },
                 () = got => {}
             }

@@ -16,7 +16,7 @@ pub enum Observation {
 
 /// The candidates at one revision, and the last observation that was reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct State {
+pub(super) struct ObserverState {
     pub(super) revision: i64,
     pub(super) candidates: BTreeMap<Key, Leader>,
     pub(super) told: Option<Observation>,
@@ -38,7 +38,7 @@ pub(super) enum What {
 }
 
 /// Returns the new state, and the observation to report, if there is a new one.
-pub(super) fn step(mut state: State, event: Event) -> (Option<Observation>, State) {
+pub(super) fn step(mut state: ObserverState, event: Event) -> (Option<Observation>, ObserverState) {
     if event.revision <= state.revision && state.told.is_some() {
         return (None, state);
     }
@@ -62,7 +62,7 @@ pub(super) fn step(mut state: State, event: Event) -> (Option<Observation>, Stat
     (Some(present), state)
 }
 
-impl State {
+impl ObserverState {
     /// The revision from which a watch continues, if something of this history is known: the last one seen, which is
     /// ignored. If the next one was compacted, some versions of etcd do not report a deletion there, and no error either
     /// (etcd #18089).

@@ -31,7 +31,7 @@ fn leads(token: i64, value: &str) -> Option<Observation> {
 
 /// What is observed over these events.
 fn observe(events: impl IntoIterator<Item = Event>) -> Vec<Option<Observation>> {
-    let mut state = State::default();
+    let mut state = ObserverState::default();
     let mut observe = |event| {
         let (observation, next) = step(std::mem::take(&mut state), event);
         state = next;
@@ -91,11 +91,11 @@ fn a_look_after_a_compaction_skips_to_the_present() {
 
 #[test]
 fn a_watch_goes_on_with_the_last_revision_that_was_seen() {
-    assert_eq!(State::default().resume(), None);
-    let (_, state) = step(State::default(), everyone(5, &[]));
+    assert_eq!(ObserverState::default().resume(), None);
+    let (_, state) = step(ObserverState::default(), everyone(5, &[]));
     assert_eq!(state.resume(), Some(5));
     // In another history, that revision means nothing.
-    assert_eq!(State { revision: 0, ..state }.resume(), None);
+    assert_eq!(ObserverState { revision: 0, ..state }.resume(), None);
 }
 
 /// What a consumer of the stream gets to hear, and what it does not.

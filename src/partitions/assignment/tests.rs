@@ -39,7 +39,9 @@ impl Facts {
 
     fn leave(&mut self, member: Id) {
         self.members.remove(&member);
-        self.queues.iter_mut().for_each(|queue| queue.retain(|id| *id != member));
+        for queue in &mut self.queues {
+            queue.retain(|id| *id != member);
+        }
     }
 }
 
@@ -115,9 +117,12 @@ impl Fleet {
     fn must_move(&self) -> usize {
         let count = self.facts.members.len();
         let mut has: Vec<usize> = vec![0; count];
-        self.facts.claims().iter().filter_map(|claims| claims.holder).for_each(|holder| has[holder] += 1);
+        for holder in self.facts.claims().iter().filter_map(|claims| claims.holder) {
+            has[holder] += 1;
+        }
         has.sort_unstable_by(|one, other| other.cmp(one));
-        let (least, more) = (self.facts.queues.len() / count, self.facts.queues.len() % count);
+        let least = self.facts.queues.len() / count;
+        let more = self.facts.queues.len() % count;
         let shares = (0..count).map(|member| least + usize::from(member < more));
         let lack = shares.zip(has).map(|(share, has)| share.saturating_sub(has));
         lack.sum()
@@ -130,7 +135,8 @@ fn fleets_settle_evenly_and_move_hardly_more_than_they_must() {
         let mut random = Rng::with_seed(seed);
         // Most are small, and some as large as they come.
         let scale = if seed % 100 == 0 { 10 } else { 1 };
-        let (partitions, most) = (random.usize(1..=100 * scale), random.usize(1..=10 * scale));
+        let partitions = random.usize(1..=100 * scale);
+        let most = random.usize(1..=10 * scale);
         let facts = Facts { queues: vec![Vec::new(); partitions], ..Facts::default() };
         let mut fleet = Fleet { facts, views: BTreeMap::new(), moves: 0, random };
         for next in 0..6 {
@@ -147,13 +153,18 @@ fn fleets_settle_evenly_and_move_hardly_more_than_they_must() {
                 }
             }
             // Nobody acts before joins have paused.
-            joined.into_iter().for_each(|id| fleet.see(id));
+            for id in joined {
+                fleet.see(id);
+            }
             let must = fleet.must_move();
             fleet.moves = 0;
             fleet.settle();
             let mut shares: BTreeMap<Id, usize> = fleet.facts.members.keys().map(|id| (*id, 0)).collect();
-            fleet.facts.holders().iter().flatten().for_each(|holder| *shares.get_mut(holder).expect("it is here") += 1);
-            let (fewest, most) = (shares.values().min().copied(), shares.values().max().copied());
+            for holder in fleet.facts.holders().iter().flatten() {
+                *shares.get_mut(holder).expect("it is here") += 1;
+            }
+            let fewest = shares.values().min().copied();
+            let most = shares.values().max().copied();
             assert!(most <= fewest.map(|fewest| fewest + 1), "seed {seed}: {shares:?}");
             let moves = fleet.moves;
             assert!(moves >= must && 5 * moves <= 6 * must, "seed {seed}: {moves} moves instead of {must}");
