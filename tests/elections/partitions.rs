@@ -380,6 +380,7 @@ async fn nothing_is_written_for_a_partition_that_was_released() -> TestResult {
         });
         let running = tokio::spawn(run);
         let partition: Arc<Partition> = soon("it has the partition", kept.recv()).await.ok_or("it ended")?;
+        let key = partition.key().to_owned();
         detour.link.set(Mode::Freeze);
         shutdown.cancel();
         assert_eq!(soon("it is released", partition.lost()).await, Loss::Released);
@@ -387,7 +388,7 @@ async fn nothing_is_written_for_a_partition_that_was_released() -> TestResult {
         let refused = partition.txn(Txn::new().and_then([write.clone()])).await;
         assert!(matches!(refused, Err(Error::Lost(Loss::Released))), "{refused:?}");
         // The key still exists, and a condition of one's own does not hold all the same.
-        assert_eq!(world.keys(partition.key()).await, [partition.key()]);
+        assert_eq!(world.keys(&key).await, [key]);
         let own = Txn::new().when([partition.compare()]).and_then([write]);
         assert!(!world.client().txn(own).await?.succeeded());
         detour.link.set(Mode::Pass);
