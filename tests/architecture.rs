@@ -1,4 +1,5 @@
 //! The layers of the source code: a file uses files of its own layer or of lower ones, and no two files use each other.
+//! No two types have the same name.
 //!
 //! The test reads the `use` lines and the paths in the code of `src/`. A module that only re-exports, such as
 //! `session.rs`, is followed to the file that defines the item. Test modules are left out.
@@ -147,6 +148,22 @@ impl Sources {
         uses.collect()
     }
 
+    /// Names that more than one type has, with the files. Public types are known by their paths, so they may share one.
+    fn homonyms(&self) -> Vec<String> {
+        let mut types: BTreeMap<&str, Vec<(&str, bool)>> = BTreeMap::new();
+        for (module, code) in &self.code {
+            for line in code.lines() {
+                if let Some(name) = defined_type(line) {
+                    types.entry(name).or_default().push((module, line.trim_start().starts_with("pub ")));
+                }
+            }
+        }
+        types.retain(|_, found| found.len() > 1 && found.iter().any(|(_, is_public)| !is_public));
+        let files =
+            |found: &[(&str, bool)]| found.iter().map(|(module, _)| file(module)).collect::<Vec<_>>().join(", ");
+        types.iter().map(|(name, found)| format!("{name}: {}", files(found))).collect()
+    }
+
     /// Modules that use each other in a circle, each with what it uses there.
     fn circles(&self) -> Vec<String> {
         let uses = self.uses();
@@ -192,6 +209,19 @@ fn expand(prefix: &str, tree: &str, found: &mut Vec<String>) {
     }
 }
 
+/// The name of the struct, enum, trait or alias that a line defines.
+fn defined_type(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
+    // An indented `type` belongs to a trait.
+    let is_type = match words.next()? {
+        "struct" | "enum" | "trait" => true,
+        "type" => !line.starts_with(' '),
+        _ => false,
+    };
+    let name = words.next()?.split(|c: char| !c.is_alphanumeric()).next()?;
+    is_type.then_some(name)
+}
+
 fn file(module: &str) -> String {
     format!("{}.rs", module.replace("::", "/"))
 }
@@ -205,6 +235,10 @@ fn layer(module: &str) -> usize {
 fn library() -> Sources {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     Sources::read(&source, &["bin", "guide", "lib", "engine::cases", "engine::sim"])
+}
+
+fn command() -> Sources {
+    Sources::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin/tenure"), &["main"])
 }
 
 #[test]
@@ -222,10 +256,18 @@ fn no_file_uses_a_higher_layer() {
 
 #[test]
 fn no_files_use_each_other() {
-    let command = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin/tenure");
-    for (name, sources) in [("library", library()), ("command", Sources::read(&command, &["main"]))] {
+    for (name, sources) in [("library", library()), ("command", command())] {
         let circles = sources.circles();
         assert!(circles.is_empty(), "in the {name}, these files use each other in a circle:\n{}", circles.join("\n"));
+    }
+}
+
+/// Whoever searches for a name finds one thing.
+#[test]
+fn each_private_type_has_a_name_of_its_own() {
+    for (name, sources) in [("library", library()), ("command", command())] {
+        let homonyms = sources.homonyms();
+        assert!(homonyms.is_empty(), "in the {name}, these types share a name:\n{}", homonyms.join("\n"));
     }
 }
 
