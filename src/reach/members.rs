@@ -17,7 +17,7 @@ use crate::sync::lock;
 const AVOIDED: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct Members {
+pub(super) struct KnownMembers {
     /// When a member failed.
     failed: Mutex<HashMap<SocketAddr, Instant>>,
     told: Mutex<Option<Told>>,
@@ -38,7 +38,7 @@ pub(super) struct Told {
     by: IpAddr,
 }
 
-impl Members {
+impl KnownMembers {
     pub(super) fn note(&self, at: SocketAddr, serves: bool) {
         let mut failed = lock(&self.failed);
         failed.retain(|_, when| when.elapsed() < AVOIDED);
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_member_that_failed_is_asked_after_the_others() {
-        let members = Members::default();
+        let members = KnownMembers::default();
         let [first, second] = ["10.0.0.1:2379", "10.0.0.2:2379"].map(|at| at.parse().unwrap());
         members.note(first, false);
         assert!((0..100).all(|_| members.rank(second) < members.rank(first)));

@@ -24,7 +24,7 @@ use super::given::Given;
 use super::latest::Outcome;
 use super::link::{Link, blame_port, unreachable};
 use super::login::Login;
-use super::members::{Members, Told};
+use super::members::{KnownMembers, Told};
 use super::names::{Lookup, Names};
 use super::proof::Marks;
 use super::settings::{Options, Settings, Valid, build_each};
@@ -43,7 +43,7 @@ const REDIAL: Duration = Duration::from_millis(300);
 pub(super) struct Route {
     pub(super) given: Given,
     pub(super) settings: Settings,
-    pub(super) members: Members,
+    pub(super) members: KnownMembers,
     pub(super) login: Login,
     names: Names,
 }
@@ -88,7 +88,7 @@ impl Route {
         Self {
             given: Given::new(endpoints.clone()),
             settings: Settings::new(endpoints, options),
-            members: Members::default(),
+            members: KnownMembers::default(),
             login: Login::default(),
             names: Names::new(lookup),
         }
