@@ -100,7 +100,8 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     }
     for page in Page::all("src/guide") {
         for block in page.blocks() {
-            let known = ["", "no_run", "go", "redis"];
+            // `tests/etcd/proxies.rs` runs the configurations of the proxies.
+            let known = ["", "no_run", "go", "redis", "nginx", "haproxy"];
             assert!(known.contains(&block.language), "{}: ```{}", page.path.display(), block.language);
         }
     }
