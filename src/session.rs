@@ -13,7 +13,8 @@
 //! | [`handle`], [`builder`] | What does the user hold? How is a session opened, and which tasks start then? |
 //! | [`core`](mod@core) | What do these tasks share? |
 //! | [`lease`], [`health`] | When does a lease end? What does the user see of that? |
-//! | [`renewal`] | How is the lease granted, renewed, replaced and revoked? |
+//! | [`renewal`] | How is the lease granted, renewed and replaced? |
+//! | [`close`] | What is dropped and revoked at the end, and in which order? |
 //! | [`fence`] | How are late requests made void? |
 //! | [`driver`] | How do calls, replies and events reach the [engine](crate::engine), and who does what it says? |
 //! | [`watch`] | Who watches which key? What happens when the stream breaks? |
@@ -34,6 +35,7 @@
 //! | `client/requests.rs`, through `Deref` | calls to etcd: `kv`, `call`, `read`, `retry`, `write_once`, `revoke` |
 
 pub(crate) mod builder;
+mod close;
 pub(crate) mod core;
 pub(crate) mod direct;
 pub(crate) mod driver;

@@ -4,15 +4,15 @@ mod first_lease;
 mod streams;
 pub(super) mod thread;
 
-use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::close::close;
 use super::core::{Core, Phase};
 use super::health::Health;
 use super::lease::{Lease, random_id, times};
@@ -26,9 +26,6 @@ use etcd_client::{self, LeaseGrantOptions};
 /// How long to wait for a lease before another member is asked, so that a member that hangs does not use up all the
 /// time.
 const FIRST_TRY: Duration = Duration::from_millis(200);
-
-/// If the work of a `run` takes longer than this to be dropped, a warning is logged.
-const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Keeps a session's lease over a connection, which may be its own. Ends the session with the task that owns it,
 /// however that ends: with its runtime, at the worst.
@@ -64,7 +61,7 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
         core.check_lease();
         core.set_health(Health::Lost(loss));
         if loss == Loss::Closed {
-            close(renewer, &lease).await;
+            close(core, &renewer.requests, &lease).await;
             break;
         }
         tracing::warn!(lease = lease.id, %loss, "the session lost its lease and asks for a new one");
@@ -141,30 +138,6 @@ async fn watchdog(Renewer { core, requests }: &Renewer, lease: &Lease, failure: 
             () = lease.over() => {}
             () = lease.rewound() => {}
         }
-    }
-}
-
-/// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Returns at the latest when
-/// the lease has expired by itself.
-async fn close(renewer: &Renewer, lease: &Lease) {
-    let core = &renewer.core;
-    core.phase.send_replace(Phase::Closing { last: lease.id });
-    let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
-    core.runs.close();
-    if timeout(remaining().min(PATIENCE), core.runs.wait()).await.is_err() {
-        tracing::warn!(runs = core.runs.len(), "a session that is being closed waits for work that is not dropped");
-        let _ = timeout(remaining(), core.runs.wait()).await;
-    }
-    let expires_in = (lease.sent() + lease.ttl).since(Moment::now());
-    let revoked = async {
-        if let Err(error) = renewer.requests.revoke(lease.id).await {
-            tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session waits until it expires");
-            // The caller of `close` expects that the keys are gone when it returns.
-            pending::<()>().await;
-        }
-    };
-    if timeout(expires_in, revoked).await.is_err() {
-        tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
     }
 }
 

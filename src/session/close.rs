@@ -1,0 +1,37 @@
+//! Ends the last lease of a session that is being closed.
+
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::core::{Core, Phase};
+use super::lease::{Lease, times};
+use crate::client::requests::Requests;
+use crate::clock::Moment;
+
+/// If the work of a `run` takes longer than this to be dropped, a warning is logged.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Returns at the latest when
+/// the lease has expired by itself.
+pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
+    core.phase.send_replace(Phase::Closing { last: lease.id });
+    let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
+    core.runs.close();
+    if timeout(remaining().min(PATIENCE), core.runs.wait()).await.is_err() {
+        tracing::warn!(runs = core.runs.len(), "a session that is being closed waits for work that is not dropped");
+        let _ = timeout(remaining(), core.runs.wait()).await;
+    }
+    let expires_in = (lease.sent() + lease.ttl).since(Moment::now());
+    let revoked = async {
+        if let Err(error) = requests.revoke(lease.id).await {
+            tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session waits until it expires");
+            // The caller of `close` expects that the keys are gone when it returns.
+            pending::<()>().await;
+        }
+    };
+    if timeout(expires_in, revoked).await.is_err() {
+        tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
+    }
+}
