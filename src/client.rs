@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`endpoints`] | How may a caller name etcd's addresses? |
 //! | [`connect`] | How is a client connected and logged in? |
+//! | [`reach`](crate::reach), a layer below | Which member gets a request? What happens if it fails or moves? |
 //! | [`requests`] | How long may a call take, and when is it repeated? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`batch`] | How are many keys read at once? |

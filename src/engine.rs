@@ -1,5 +1,7 @@
 //! All places of a session in all queues, as one state machine without I/O, clock or random numbers.
 //!
+//! A *place* is one key in one queue. `docs/architecture.md` begins with this word and the others.
+//!
 //! Read it in the order in which things happen:
 //!
 //! | file | question |

@@ -153,7 +153,7 @@ struct Waits {
     asked: Option<(Key, Revision)>,
     read: Option<PendingRead>,
     /// Lists in a row that have left the question open.
-    open_lists: u32,
+    inconclusive_lists: u32,
     young: Young,
     /// For each lane: own keys that are not young may have been deleted unnoticed after this revision.
     unwatched: PerLane<Option<Revision>>,
@@ -313,7 +313,7 @@ impl Queue {
     }
 
     fn copy(&mut self, context: &mut Context, id: RequestId) {
-        let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("it is on its mode");
+        let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("the request is on its way");
         *copies += 1;
         let mut copy = Request::clone(request);
         copy.fence = context.fence;
@@ -323,7 +323,7 @@ impl Queue {
 
     /// Ends a request. Later replies to its copies count for nothing.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
-        let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("it is on its mode");
+        let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("the request is on its way");
         let is_deletion = matches!(request.op, Op::Leave { .. });
         if has_turn {
             context.turns += 1;

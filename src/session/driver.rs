@@ -148,7 +148,7 @@ impl Core {
         let mut state = self.driver_state();
         self.end_lost_engine(&mut state, &mut deferred);
         let mut reported = None;
-        if let Some(running) = self.engine_under(&mut state, lease) {
+        if let Some(running) = self.find_or_begin_engine(&mut state, lease) {
             reported = Some(report(running));
             self.settle(running, &mut deferred);
         }
@@ -169,8 +169,8 @@ impl Core {
     }
 
     /// Returns the engine of a lease that lives, and begins one for its first place. Without a lease, returns the present
-    /// engine.
-    fn engine_under<'a>(
+    /// engine. A running engine belongs to this lease: at most one lease lives, and the caller has removed a lost engine.
+    fn find_or_begin_engine<'a>(
         &self,
         state: &'a mut DriverState,
         lease: Option<&Arc<Lease>>,
@@ -187,10 +187,12 @@ impl Core {
         // The engine and the writers of own keys both rewrite the fence. Each side learns what the other knows.
         running.engine.learn_fence(running.lease.fence());
         running.lease.learn_fence(running.engine.fence());
-        // A watch that is still open begins at once, and that is news again.
-        while let outputs = running.engine.settle()
-            && !outputs.is_empty()
-        {
+        // To obey can give the engine a new input: a watch that is still open begins at once.
+        loop {
+            let outputs = running.engine.settle();
+            if outputs.is_empty() {
+                return;
+            }
             for output in outputs {
                 self.obey(running, output, deferred);
             }
@@ -257,8 +259,9 @@ impl Core {
         }
         if let Some((lease, loss)) = deferred.loss {
             if loss == Loss::Rewound {
-                lease.disown();
+                lease.mark_rewound();
             }
+            // This reports once more, and so ends the engine whose lease was just marked as lost.
             self.check_lease();
         }
         for request in deferred.requests {

@@ -59,7 +59,7 @@ impl Lease {
     /// the request. A reply without a revision, which is 0, proves nothing.
     pub(super) fn fence_rewritten(&self, known: Revision, written: Revision) {
         if written != 0 && fence_proves_rewind(known, written) {
-            self.disown();
+            self.mark_rewound();
         } else {
             self.learn_fence(written);
         }

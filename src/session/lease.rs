@@ -145,7 +145,7 @@ impl Lease {
     }
 
     /// Its keys in etcd are not as the session left them: the history was rewound.
-    pub(crate) fn disown(&self) {
+    pub(crate) fn mark_rewound(&self) {
         self.epoch.end();
     }
 

@@ -61,7 +61,7 @@ impl Core {
         };
         // Nobody uses the keys of a lease that has ended, so they prove nothing, either.
         if !is_as_it_was && lease.loss().is_none() {
-            lease.disown();
+            lease.mark_rewound();
         }
     }
 

@@ -183,7 +183,7 @@ async fn the_end_of_a_lease_wakes_nobody_under_a_lock() {
         let guard = session.mutex("name").lock().await.expect("it is free");
         let (calls, mut over) = (Arc::new(Calls(session.clone(), false.into())), pin!(guard.held_lease().over()));
         assert!(over.as_mut().poll(&mut Context::from_waker(&calls.clone().into())).is_pending());
-        guard.held_lease().disown();
+        guard.held_lease().mark_rewound();
         end(session.core());
         assert!(calls.1.load(Ordering::Relaxed));
     }

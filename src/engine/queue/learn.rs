@@ -19,7 +19,7 @@ impl Queue {
                 // Of the oldest revision in a list that was cut off, there may be more keys.
                 let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
                 self.facts.length = listing.length;
-                self.waits.open_lists += 1;
+                self.waits.inconclusive_lists += 1;
                 self.learn(context, request, listing, span);
             }
             (Reply::Listed(Listing { at, keys, .. }), &Op::ListOwn(lane)) => {

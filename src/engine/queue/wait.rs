@@ -40,15 +40,17 @@ enum Cover {
 impl Queue {
     /// Lets all hold who can, the oldest first. Then sees to it that the first one who cannot hears when it can.
     pub(super) fn serve_waiters(&mut self, context: &mut Context) {
-        while let Some(first @ (created, id)) = self.first() {
-            match self.outlook(created, self.places[&id].rule) {
-                Outlook::Free if self.surely_exists(id) => self.grant(context, first),
-                outlook => return self.keep_waiting(context, first, outlook),
+        while let Some((created, id)) = self.first() {
+            let outlook = self.outlook(created, self.places[&id].rule);
+            let can_hold = matches!(outlook, Outlook::Free) && self.surely_exists(id);
+            if !can_hold {
+                return self.keep_waiting(context, (created, id), outlook);
             }
+            self.grant(context, (created, id));
         }
-        // Nobody waits any more.
+        // Nobody waits any more: close the watches of other keys, and ask nobody for a receipt.
         self.waits.untold.clear();
-        self.waits.open_lists = 0;
+        self.waits.inconclusive_lists = 0;
         self.watch_only(context, &[]);
         self.ask(context, None);
     }
@@ -61,17 +63,18 @@ impl Queue {
             self.line.extend(created);
             self.facts.is_familiar = rule.hands_over();
         }
-        self.waits.open_lists = 0;
+        self.waits.inconclusive_lists = 0;
         context.tell(id, PlaceEvent::Granted(self.facts.cause));
     }
 
     /// Reads or watches whatever the first place still has to know before it can hold.
     fn keep_waiting(&mut self, context: &mut Context, first @ (created, id): (Revision, PlaceId), outlook: Outlook) {
         let rule = self.places[&id].rule;
+        let is_deleting = !self.exits.batches.is_empty();
         match outlook {
-            // There is room, but its own key may be gone. The reply to a deletion will show that the lease lives, for less
-            // than a list of all own keys.
-            Outlook::Free if self.own_cover(id) == Cover::Whole && !self.exits.batches.is_empty() => {}
+            // There is room, but its own key may be gone. If a deletion is on its way, nothing is sent: that reply will
+            // show that the lease lives.
+            Outlook::Free if self.own_cover(id) == Cover::Whole && is_deleting => {}
             Outlook::Free => self.read(context, id, Op::ListOwn(rule.lane())),
             Outlook::Blocked { by, is_enough } => self.follow(context, first, &by, is_enough),
             // One list serves all places that wait by now.
@@ -113,8 +116,9 @@ impl Queue {
 
     /// Returns whether the key of a place has outlived the keys before it. Two things must be true:
     ///
-    /// 1. The lease was alive when the last key that may be on it was gone, or later. Watches have no order among each
-    ///    other, so no watch proves that the lease has not just ended.
+    /// 1. The lease lives. If a deleted key may have been on the session's lease, the lease may have ended with it. Then
+    ///    a reply of that revision or a later one must have shown a key of the session. A watch cannot prove this,
+    ///    because watches have no order among each other.
     /// 2. A reply has shown the key after the others were gone, or a watch would have told of its deletion.
     ///
     /// For example, the place entered at revision 11, and was not seen since. Then the key before it is deleted at 20:
@@ -129,11 +133,13 @@ impl Queue {
     fn surely_exists(&self, id: PlaceId) -> bool {
         let Place { key, rule, .. } = &*self.places[&id];
         let facts = &self.facts;
+        // Only a candidate waits until a key is deleted whose holder has handed over.
         let handed_over_gone_at = if rule.hands_over() { 0 } else { facts.handed_over_gone_at };
         let lease_doubted_at = facts.lease_doubted_at.max(handed_over_gone_at);
         let others_gone_at = facts.others_gone_at.max(handed_over_gone_at);
 
         let lease_lives = facts.lease_alive_at >= lease_doubted_at;
+        // A receipt has no revision, so only a list that was requested after it counts.
         let was_seen_since = self.line.seen(key) >= others_gone_at && facts.unlisted_receipt.is_none();
         lease_lives && (was_seen_since || self.own_cover(id) == Cover::Whole)
     }
@@ -174,7 +180,7 @@ impl Queue {
         if !is_enough {
             return self.list(context, first);
         }
-        self.waits.open_lists = 0;
+        self.waits.inconclusive_lists = 0;
         // One read for all watches, when the last of them has begun.
         match (cover, self.own_cover(id)) {
             (Cover::Late, Cover::Whole | Cover::Late) => self.list(context, first),
@@ -200,7 +206,7 @@ impl Queue {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
         let limit = self.places[&id].rule.holders_and(3 + self.places.len() - self.waits.places.len());
-        let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.open_lists));
+        let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.inconclusive_lists));
         // Values tell kinds, weights and seals.
         let values = !self.facts.is_familiar || !self.places[&id].rule.is_exclusive() || context.config.is_direct;
         self.read(context, id, Op::List { until, limit, values });
