@@ -7,8 +7,8 @@ use std::task::Poll;
 
 use futures_util::{pending, poll};
 use tokio::sync::Mutex;
-use tokio::task::coop::has_budget_remaining;
-use tokio::task::{unconstrained, yield_now};
+use tokio::task::coop::{has_budget_remaining, unconstrained};
+use tokio::task::yield_now;
 
 /// The queue of the work that wants to be polled. tokio's mutex is fair.
 #[derive(Default)]

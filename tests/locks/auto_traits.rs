@@ -14,8 +14,8 @@ use tenure::testing::FakeEtcd;
 use tenure::{
     Assignment, Deadline, Direct, Election, Error, FencingToken, Group, Guard, Health, Kind, Leader, Leadership, Loss,
     Lost, Member, MemberInfo, Members, MultiGuard, Mutex, Number, NumberPool, Observation, Observations, Once,
-    Partition, Partitions, ReentrantMutex, Registration, Revocation, RevocationRequested, Role, RwLock, Semaphore,
-    Session, SessionBuilder, Slot, Ticket, Viewer, Waiter,
+    Partition, Partitions, ReentrantMutex, Registration, Revocation, RevocationRequested, Role, RwLock, ScheduledSlot,
+    Semaphore, Session, SessionBuilder, Slot, Ticket, Viewer, Waiter,
 };
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
@@ -60,6 +60,7 @@ fn guards_tickets_and_builders_can_be_sent_and_shared() {
     shared::<Ticket>();
     shared::<Number>();
     shared::<Slot>();
+    shared::<ScheduledSlot>();
     shared::<Ticket<Leadership>>();
     shared::<SessionBuilder>();
     shared::<Member>();
