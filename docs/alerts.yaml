@@ -27,7 +27,8 @@ groups:
           description: "The service can neither lock nor lead. Its log says why."
       - alert: TenureRenewalMarginSmall
         # A summary without fresh samples reports 0, for example after the session was closed.
-        expr: min by (instance) (tenure_renewal_margin_seconds{quantile="0"} > 0) < 2
+        # Prometheus 3 stores the quantile 0 as "0.0".
+        expr: min by (instance) (tenure_renewal_margin_seconds{quantile=~"0|0[.]0"} > 0) < 2
         for: 5m
         labels:
           severity: warning

@@ -22,6 +22,16 @@ tests:
         eval_time: 8m
         exp_samples: [{ labels: '{instance="late"}', value: 1 }]
 
+  - name: a small margin rings as Prometheus 3 spells it, and another quantile does not count
+    interval: 1m
+    input_series:
+      - { series: 'tenure_renewal_margin_seconds{instance="late",quantile="0.0"}', values: 1.5x10 }
+      - { series: 'tenure_renewal_margin_seconds{instance="other",quantile="0.5"}', values: 1.5x10 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TenureRenewalMarginSmall",alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{instance="late"}', value: 1 }]
+
   - name: a session that gets no new lease rings
     interval: 1m
     input_series:

@@ -93,6 +93,18 @@ fn the_dashboard_and_the_alerts_can_be_parsed() {
     }
 }
 
+/// Prometheus 3 stores `0.0` and `1.0` where Prometheus 2 stores `0` and `1`.
+#[test]
+fn no_query_depends_on_how_a_whole_number_is_spelled() {
+    for file in ["docs/grafana.json", "docs/alerts.yaml"] {
+        let text = read(file).replace('\\', "");
+        for value in ["quantile=\"", "le=\""].iter().flat_map(|label| text.split(label).skip(1)) {
+            let number: f64 = value.split('"').next().and_then(|value| value.parse().ok()).expect("it is a number");
+            assert!(number.fract() != 0.0, "{file} asks for one spelling of {number}");
+        }
+    }
+}
+
 /// One container of the page on Kubernetes.
 struct Container {
     name: String,
