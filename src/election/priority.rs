@@ -3,6 +3,7 @@
 //! 1. A candidate announces its priority in a key beside the queue, after a probation in which no renewal failed.
 //! 2. A leader reads these keys after its minimum term, and gives way only to a higher priority than its own.
 //! 3. The leader's work goes on until the preferred candidate has answered and is next in the queue.
+//! 4. A second key, the rank, states the priority without a probation, and also while the replica leads.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -27,6 +28,9 @@ use etcd_client::KeyValue;
 
 /// Where the announcements lie, beside the queue.
 const ROOM: &str = "priority";
+
+/// Where the ranks lie. They have the form of announcements.
+const RANKS: &str = "rank";
 
 /// A term of so many minimum terms shows that a replica is well.
 const GOOD_TERM: u32 = 10;
@@ -61,6 +65,23 @@ impl Preference {
         }
     }
 
+    /// States the replica's rank under each of its leases, until this is dropped.
+    pub(super) async fn state_rank(self, queue: &QueueHandle) -> Infallible {
+        let core = queue.session().core();
+        while self.priority > 0
+            && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
+        {
+            let key = OwnKey::message(core, &lease, name.beside(RANKS));
+            tokio::select! {
+                () = lease.over() => {}
+                never = self.publish(queue, &key) => match never {},
+            }
+            drop((key, lease));
+            core.safe().await;
+        }
+        pending().await
+    }
+
     /// Announces a candidate's priority whenever its lease has been safe for `probation`, until this is dropped.
     pub(super) async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
         let core = queue.session().core();
@@ -72,19 +93,24 @@ impl Preference {
             let key = OwnKey::message(core, &lease, name.beside(ROOM));
             let announcing = async {
                 sleep(probation).await;
-                while let Err(error) = key.write(to_bytes(&Announcement { priority: self.priority })).await {
-                    tracing::warn!(name = queue.as_str(), %error, "a candidate cannot announce its priority");
-                    sleep(lease.ttl).await;
-                }
-                pending().await
+                self.publish(queue, &key).await
             };
             tokio::select! {
                 () = lease.over() => {}
                 _ = health.wait_for(|health| !health.is_safe()) => {}
-                () = announcing => {}
+                never = announcing => match never {},
             }
             drop((key, lease));
             core.safe().await;
+        }
+        pending().await
+    }
+
+    /// Writes the priority into `key`.
+    async fn publish(self, queue: &QueueHandle, key: &OwnKey) -> Infallible {
+        while let Err(error) = key.write(to_bytes(&Announcement { priority: self.priority })).await {
+            tracing::warn!(name = queue.as_str(), %error, "a candidate cannot announce its priority");
+            sleep(queue.session().ttl()).await;
         }
         pending().await
     }

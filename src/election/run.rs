@@ -202,15 +202,20 @@ impl Election {
         let ttl = session.ttl();
         let mut pauses = retry::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
+        let mut rank = Box::pin(self.preference.state_rank(&self.queue));
         loop {
             let term = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(None),
+                never = &mut rank => match never {},
                 term = self.campaign(value.clone()) => Arc::new(term?),
                 never = self.preference.announce(&self.queue, probation) => match never {},
             };
             let elected = Instant::now();
-            let (outcome, resigned) = self.lead(term, &shutdown, &mut work).await;
+            let (outcome, resigned) = tokio::select! {
+                led = self.lead(term, &shutdown, &mut work) => led,
+                never = &mut rank => match never {},
+            };
             if let WorkEnd::Panicked(panic) = outcome {
                 let message = panic.message();
                 tracing::error!(name = self.name(), message, "the work of a leader has panicked");
