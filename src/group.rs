@@ -90,8 +90,17 @@ impl Group {
         let session = self.queue.session();
         let since = SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs());
         let identity = session.identity().into();
-        let stated =
-            Value { identity, kind: Kind::Member, weight, capacity, since, member: None, direct: None, seal: None };
+        let stated = Value {
+            identity,
+            kind: Kind::Member,
+            weight,
+            capacity,
+            since,
+            member: None,
+            pool: None,
+            direct: None,
+            seal: None,
+        };
         let head = [stated.to_bytes(), b"\n".to_vec()].concat();
         let own = OwnKey::below(session.core(), name.prefix().to_owned());
         let member = Member { head, own, session: session.clone() };

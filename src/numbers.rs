@@ -12,6 +12,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::engine::rule::Rule;
+use crate::engine::value::{InPool, Value};
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::guard::runner::Runner;
@@ -215,7 +217,7 @@ impl NumberPool {
     /// Waits in the queue, and then for a number.
     async fn wait(&self) -> Result<Number> {
         loop {
-            let turn = self.waiters.lock().await?;
+            let turn: Guard = self.waiters.queue.lock(Rule::MUTEX, self.value(None)).await?;
             if let Ok(number) = turn.run(self.watch()).await {
                 // The caller's next try must not take this key for a waiter.
                 let _ = turn.unlock().await;
@@ -258,7 +260,14 @@ impl NumberPool {
 
     async fn try_lock(&self, number: u32) -> Result<Option<Number>> {
         let mutex = self.waiters.session().mutex(format!("{}/{number}", self.name()));
-        Ok(mutex.try_lock().await?.map(|guard| Number { guard, number }))
+        let guard = mutex.queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
+        Ok(guard.map(|guard| Number { guard, number }))
+    }
+
+    /// Returns the value of a mutex's key that also tells of the pool, so that the command can show it as one.
+    fn value(&self, number: Option<u32>) -> Vec<u8> {
+        let pool = Some(InPool { count: self.count, number });
+        Value { pool, ..self.waiters.queue.statement(Rule::MUTEX) }.to_bytes()
     }
 
     async fn cool(&self, number: Option<Number>) -> Result<Option<Number>> {

@@ -28,11 +28,23 @@ pub(crate) struct Value<'a> {
     /// For the lock of a partition: the number of the member whose it is, in the session's key of the group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) member: Option<u64>,
+    /// For a pool of numbers. For people, as `since` is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pool: Option<InPool>,
     /// For direct hand-over: where the owner answers, and the hash of its secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) direct: Option<Cow<'a, str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seal: Option<Cow<'a, str>>,
+}
+
+/// What the value of a key says about its pool of numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct InPool {
+    pub(crate) count: u32,
+    /// `None` while the owner waits for a number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) number: Option<u32>,
 }
 
 /// What the value of a key says about direct hand-over.
@@ -48,7 +60,17 @@ impl<'a> Value<'a> {
     pub(crate) fn new(identity: &'a str, rule: Rule) -> Self {
         let Stated { kind, weight, capacity } = rule.stated();
         let weight = weight.map(u32::from);
-        Self { identity: identity.into(), kind, weight, capacity, since: None, member: None, direct: None, seal: None }
+        Self {
+            identity: identity.into(),
+            kind,
+            weight,
+            capacity,
+            since: None,
+            member: None,
+            pool: None,
+            direct: None,
+            seal: None,
+        }
     }
 
     /// Parses the first line, which a member's own value follows. Returns `None` for another client's value.

@@ -167,8 +167,13 @@ impl QueueHandle {
 
     /// The value of a lock's key.
     pub(crate) fn value(&self, rule: Rule) -> Vec<u8> {
+        self.statement(rule).to_bytes()
+    }
+
+    /// Returns the same, for a caller that adds to it.
+    pub(crate) fn statement(&self, rule: Rule) -> Value<'_> {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs());
-        Value { since, ..Value::new(self.session.identity(), rule) }.to_bytes()
+        Value { since, ..Value::new(self.session.identity(), rule) }
     }
 
     pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Box<Claim>> {

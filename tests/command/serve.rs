@@ -205,6 +205,38 @@ async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
     browser.close().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_shows_who_has_which_number_and_which_priority() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let server = Server::start(world).await?;
+        let one = session(world, "one").await?;
+        let two = session(world, "two").await?;
+        let _taken = [one.numbers("gpu", 2).take().await?, one.numbers("gpu", 2).take().await?];
+        let mut work = JoinSet::new();
+        let pool = two.numbers("gpu", 2);
+        work.spawn(async move { pool.take().await.map(drop) });
+        work.spawn(two.election("office").priority(10).run("", CancellationToken::new(), |_| std::future::pending()));
+
+        browser.open(&format!("http://{}/", server.address)).await?;
+        let rows = json!([["gpu", "pool", "2 of 2 taken, 1 waits: one"], ["office", "election", "two"]]);
+        equals("the rows", rows, async || browser.run(&cells_of("#overview", 3)).await).await;
+        let pool = json!([["★", "one", "number 0"], ["★", "one", "number 1"], ["", "two", "any number"]]);
+        browser.call("POST", "/window/rect", &json!({ "width": 375, "height": 700 })).await?;
+        for (name, entries) in [("office", json!([["★", "two", "election, priority 10"]])), ("gpu", pool)] {
+            browser.open(&format!("http://{}/?name={name}", server.address)).await?;
+            equals(name, entries, async || browser.run(&cells_of("#queue", 3)).await).await;
+            assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth").await, true);
+        }
+        assert_eq!(browser.run("return document.querySelector('#occupancy').innerText").await, "2 of 2 taken, 1 waits");
+        work.shutdown().await;
+        one.close().await?;
+        Ok(two.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
 /// The picture in the README shows this page: `scripts/picture` takes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> TestResult {

@@ -1,13 +1,15 @@
-//! The command shows what is in etcd: keys without a lease, values that are no text, and whom it waits for.
+//! The command shows what is in etcd: keys without a lease, values that are no text, pools, priorities, and whom it waits for.
 #![cfg(feature = "cli")]
 
 use std::process::Stdio;
 
 use super::cli::{Running, code, json_of, output, program, refusal, tenure};
-use crate::common::{LONG, TestResult, World, get, on_etcd, soon, tools, until};
+use crate::common::{LONG, TestResult, World, equals, get, on_etcd, soon, tools, until};
 use serde_json::{Value, json};
 use tenure::Session;
+use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio_util::sync::CancellationToken;
 
 #[tokio::test]
 async fn a_value_that_is_no_text_comes_with_its_bytes() -> TestResult {
@@ -108,6 +110,133 @@ async fn a_long_wait_is_explained_without_a_terminal() -> TestResult {
         assert_eq!(soon("it ends", lines.next_line()).await?, None);
         assert!(child.wait().await?.success());
         Ok(())
+    })
+    .await
+}
+
+/// The rows of a table that the command prints, with one space between the words.
+async fn rows(world: &World, args: &[&str]) -> Vec<String> {
+    let printed = output(tenure(world, args)).await.expect("it runs").stdout;
+    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+    String::from_utf8_lossy(&printed).lines().skip(1).map(words).collect()
+}
+
+/// One field of each entry of a name.
+async fn fields(world: &World, name: &str, field: &str) -> Value {
+    let entries = json_of(world, &["--json", "show", name]).await.expect("it runs");
+    entries.as_array().expect("it is a list").iter().map(|entry| entry[field].clone()).collect()
+}
+
+/// The name of this pool ends like that of a number.
+#[tokio::test]
+async fn a_pool_is_one_row_and_its_first_waiter_does_not_hold() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &[]).await?;
+        let session = Session::builder(world.client()).ttl(LONG).identity("me").open().await?;
+        let pool = session.numbers("rack/7", 2);
+        let _taken = [pool.take().await?, pool.take().await?];
+        assert_eq!(rows(world, &["ls"]).await, ["rack/7 pool 2 0 2 of 2 taken: me"]);
+        assert_eq!(code(world, &["show", "rack/7"]).await?.1, "tenure: rack/7: 2 of 2 taken\n");
+
+        let _waiter = Running::start(tenure(world, &["lock", "--number=2", "rack/7"]))?;
+        let full = vec!["rack/7 pool 2 1 2 of 2 taken, 1 waits: me".to_owned()];
+        equals("the row", full, async || rows(world, &["ls"]).await).await;
+        assert_eq!(fields(world, "rack/7", "number").await, json!([0, 1, null]));
+        assert_eq!(fields(world, "rack/7", "holds").await, json!([true, true, false]));
+        assert!(rows(world, &["show", "rack/7/"]).await[1].starts_with("* me number 1 "));
+        is_served(&address, "/metrics", r#"tenure_cluster_holders{name="rack/7"} 2"#).await;
+        is_served(&address, "/metrics", r#"tenure_cluster_waiters{name="rack/7"} 1"#).await;
+
+        // Programs still get a row for each mutex.
+        let listed = json_of(world, &["--json", "ls"]).await?;
+        for (at, name) in ["rack/7", "rack/7/0", "rack/7/1"].into_iter().enumerate() {
+            assert!(listed[at]["name"] == name && listed[at]["kind"] == "mutex", "{listed}");
+            assert_eq!(listed[at]["queue"][0]["numbers"], 2);
+        }
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+/// Earlier releases write the keys of plain mutexes.
+#[tokio::test]
+async fn keys_of_earlier_releases_are_part_of_a_pool_once_one_key_tells_of_it() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &[]).await?;
+        let session = Session::builder(world.client()).ttl(LONG).identity("me").open().await?;
+        let _old = [session.mutex("gpu/0").lock().await?, session.mutex("gpu/driver").lock().await?];
+        is_served(&address, "/metrics", r#"tenure_cluster_holders{name="gpu/0"} 1"#).await;
+        let _new = session.numbers("gpu", 2).take().await?;
+        let _old_waiter = session.mutex("gpu").lock().await?;
+        assert_eq!(rows(world, &["ls"]).await, ["gpu pool 2 1 2 of 2 taken, 1 waits: me", "gpu/driver mutex 1 0 me"]);
+        is_served(&address, "/metrics", r#"tenure_cluster_waiters{name="gpu"} 1"#).await;
+        is_served(&address, "/api/queues/gpu", r#""number":0"#).await;
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn priorities_are_shown_from_the_start_and_for_the_leader() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &[]).await?;
+        let mut replicas = tokio::task::JoinSet::new();
+        let mut sessions = Vec::new();
+        for priority in [10, 0, 7] {
+            let session = Session::builder(world.client()).ttl(LONG).identity("me").open().await?;
+            let election = session.election("office").priority(priority);
+            replicas.spawn(election.run("", CancellationToken::new(), |_| std::future::pending()));
+            sessions.push(session);
+            equals("it queues", sessions.len(), async || world.keys("office/").await.len()).await;
+        }
+        equals("the priorities", json!([10, null, 7]), async || fields(world, "office", "priority").await).await;
+        assert!(rows(world, &["show", "office"]).await[0].starts_with("* me election, priority 10 "));
+        is_served(&address, "/api/queues/office", r#""priority":7"#).await;
+
+        // Earlier releases state it in another key.
+        let lease = sessions[1].lease_id();
+        let key = format!("~session/priority/office/{lease:x}-99");
+        world.client().put(key, r#"{"priority":3}"#, Some(PutOptions::new().with_lease(lease))).await?;
+        assert_eq!(fields(world, "office", "priority").await, json!([10, 3, 7]));
+        replicas.shutdown().await;
+        for session in sessions {
+            session.close().await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// So many keys take several requests, and etcd compacts between them.
+#[tokio::test]
+async fn a_compaction_during_the_first_read_is_no_error() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut client = world.client();
+        let session = world.session().await?;
+        let held = session.mutex("name").lock().await?;
+        let leased = || Some(PutOptions::new().with_lease(held.lease()));
+        for batch in 0..41 {
+            let puts: Vec<_> = (0..125).map(|key| TxnOp::put(format!("data/k{batch}-{key}"), "", leased())).collect();
+            client.txn(Txn::new().and_then(puts)).await?;
+        }
+        let compacting = async {
+            loop {
+                let written = client.put("tick", "", leased()).await?;
+                client.compact(written.header().ok_or("a header")?.revision(), None).await?;
+            }
+        };
+        let reading = async {
+            assert_eq!(json_of(world, &["--json", "ls"]).await?[0]["name"], "name");
+            assert_eq!(json_of(world, &["--json", "top", "--count=1"]).await?["names"][0]["name"], "name");
+            let (_server, address) = serve(world, &[]).await?;
+            is_served(&address, "/api/queues", r#""name":"name""#).await;
+            TestResult::Ok(())
+        };
+        tokio::select! {
+            failed = compacting => return failed,
+            read = reading => read?,
+        }
+        Ok(session.close().await?)
     })
     .await
 }

@@ -157,7 +157,7 @@ pub(crate) fn base64_unless_text(value: &[u8]) -> Option<String> {
 }
 
 /// Adds a field to an object, if there is a value for it.
-pub(crate) fn with_field(mut object: Value, field: &str, value: Option<String>) -> Value {
+pub(crate) fn with_field(mut object: Value, field: &str, value: Option<impl Into<Value>>) -> Value {
     if let Some(value) = value {
         object[field] = value.into();
     }

@@ -1,14 +1,12 @@
 //! Groups keys into queues, and finds the holders. No I/O.
 
-use std::collections::BTreeMap;
 use std::ptr;
 
 use serde::Deserialize;
-use tenure::etcd_client::KeyValue;
 use tenure::{Kind, Waiter};
 
-/// The part of a path below which keys belong to no queue.
-const SESSION: &str = "~session";
+use super::pools::PoolPart;
+use super::sessions::{SESSION, Sessions};
 
 /// The kind of the lock of a partition.
 pub(crate) const PARTITION: &str = "partition";
@@ -25,6 +23,8 @@ pub(crate) struct Place {
     pub(crate) holds: bool,
     /// For the lock of a partition: the number of the member that asked for it.
     pub(crate) member: Option<u64>,
+    /// For a number of a pool, and for somebody who waits for one.
+    pub(crate) pool: Option<PoolPart>,
     /// Its key ends with its own lease, as those of this crate and of Go's `concurrency` do.
     stands: bool,
 }
@@ -34,11 +34,13 @@ impl Place {
         let value = String::from_utf8_lossy(waiter.value());
         // A key without a lease may be other data, such as a password.
         let says = waiter.lease() != 0 && (!states(&waiter) || waiter.kind() == Some(Kind::Member));
+        let Purpose { member, pool } = Purpose::of(&waiter);
         Self {
             value: (says && !value.is_empty()).then(|| value.into_owned()),
             stands: waiter.lease() != 0 && lease_of(waiter.key()) == format!("{:x}", waiter.lease()),
             holds: false,
-            member: member_of(&waiter),
+            member,
+            pool,
             waiter,
         }
     }
@@ -49,6 +51,14 @@ impl Place {
         let is_number = key.rsplit('/').next().is_some_and(|tail| tail.parse::<u64>().is_ok());
         let is_lease = i64::from_str_radix(lease_of(key), 16).is_ok_and(|lease| lease > u32::MAX.into());
         self.waiter.lease() == 0 && (is_number || is_lease)
+    }
+
+    pub(crate) fn number(&self) -> Option<u32> {
+        self.pool?.number
+    }
+
+    fn waits_for_number(&self) -> bool {
+        self.pool.is_some_and(|part| part.number.is_none())
     }
 
     /// For a key without a lease: the command that removes it, safe to paste into a shell.
@@ -87,11 +97,14 @@ impl Place {
         }
     }
 
-    /// Its kind, with the number of a partition, or how many of how many permits of a semaphore.
+    /// Its kind, with the number of a partition or of a pool, or how many of how many permits of a semaphore.
     pub(crate) fn wish(&self) -> String {
         if self.member.is_some() {
             let partition = self.waiter.key().rsplit('/').nth(1).unwrap_or_default();
             return format!("{PARTITION} {partition}");
+        }
+        if let Some(PoolPart { number, .. }) = self.pool {
+            return number.map_or_else(|| "any number".to_owned(), |number| format!("number {number}"));
         }
         let permits = self.waiter.permits().zip(self.waiter.capacity());
         let permits = permits.map(|(permits, of)| format!(" {permits}/{of}")).unwrap_or_default();
@@ -99,18 +112,24 @@ impl Place {
     }
 }
 
-/// Returns the member of a group that asked for the lock of a partition.
-fn member_of(waiter: &Waiter) -> Option<u64> {
-    #[derive(Deserialize)]
-    struct Stated {
-        member: Option<u64>,
+/// What the key of a mutex says that it is for.
+#[derive(Default, Deserialize)]
+struct Purpose {
+    member: Option<u64>,
+    pool: Option<PoolPart>,
+}
+
+impl Purpose {
+    fn of(waiter: &Waiter) -> Self {
+        match waiter.kind() {
+            Some(Kind::Mutex) => serde_json::from_slice(waiter.value()).unwrap_or_default(),
+            _ => Self::default(),
+        }
     }
-    let is_lock = waiter.kind() == Some(Kind::Mutex);
-    is_lock.then(|| serde_json::from_slice::<Stated>(waiter.value()).ok()?.member).flatten()
 }
 
 /// Returns whether the value of the key contains an identity. A candidate's does not.
-fn states(waiter: &Waiter) -> bool {
+pub(super) fn states(waiter: &Waiter) -> bool {
     !matches!(waiter.kind(), None | Some(Kind::Election))
 }
 
@@ -205,6 +224,14 @@ impl Queue {
         place
     }
 
+    /// Takes the entries that do not say what they are for as this part of a pool.
+    pub(crate) fn join(&mut self, part: PoolPart) {
+        let may_be = |place: &&mut Place| place.waiter.kind() == Some(Kind::Mutex) && place.member.is_none();
+        for place in self.places.iter_mut().filter(may_be) {
+            place.pool.get_or_insert(part);
+        }
+    }
+
     /// Finds the holders. Returns how many of them are new, without the keys of unknown owners.
     pub(crate) fn settle(&mut self) -> usize {
         if !self.is_one() {
@@ -212,8 +239,8 @@ impl Queue {
             return 0;
         }
         let mut holders = Waiter::holders(self.places.iter().map(|place| &place.waiter)).into_iter().peekable();
-        let is_next = |place: &Place| holders.next_if(|holder| ptr::eq(*holder, &place.waiter)).is_some();
-        let holds: Vec<bool> = self.places.iter().map(is_next).collect();
+        let mut is_next = |place: &Place| holders.next_if(|holder| ptr::eq(*holder, &place.waiter)).is_some();
+        let holds: Vec<bool> = self.places.iter().map(|place| is_next(place) && !place.waits_for_number()).collect();
         self.holding = holds.iter().filter(|holds| **holds).count();
         let mut new = 0;
         for (place, holds) in self.places.iter_mut().zip(holds) {
@@ -224,57 +251,6 @@ impl Queue {
         }
         new
     }
-}
-
-/// Who owns which lease, from the sessions' own keys. Empty if this user may not read them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Sessions(BTreeMap<i64, String>);
-
-impl Sessions {
-    /// Where their keys lie.
-    pub(crate) fn prefix(namespace: &str) -> String {
-        format!("{namespace}{SESSION}/")
-    }
-
-    pub(crate) fn new(kvs: &[KeyValue]) -> Self {
-        let mut sessions = Self::default();
-        for kv in kvs {
-            sessions.put(kv);
-        }
-        sessions
-    }
-
-    /// Adds one of these keys. Messages are ignored: they do not tell who owns a lease.
-    pub(crate) fn put(&mut self, kv: &KeyValue) {
-        let waiter = Waiter::from(kv);
-        if let Some(lease) = session_of(waiter.key()) {
-            self.0.insert(lease, waiter.identity().to_owned());
-        }
-    }
-
-    pub(crate) fn remove(&mut self, key: &str) {
-        if let Some(lease) = session_of(key) {
-            self.0.remove(&lease);
-        }
-    }
-
-    /// Returns what people read as its identity.
-    pub(crate) fn label<'a>(&'a self, place: &'a Place) -> &'a str {
-        if place.waiter.lease() == 0 { "(key without a lease)" } else { self.identity(place) }
-    }
-
-    /// Returns its identity: from its own key, from its session's key, or the last part of its key.
-    pub(crate) fn identity<'a>(&'a self, place: &'a Place) -> &'a str {
-        let owner = self.0.get(&place.waiter.lease()).filter(|_| !states(&place.waiter));
-        owner.map_or(place.waiter.identity(), String::as_str)
-    }
-}
-
-/// Returns the lease whose owner this key names.
-fn session_of(key: &str) -> Option<i64> {
-    let (room, lease) = key.rsplit_once('/')?;
-    let is_theirs = room.rsplit('/').next() == Some(SESSION);
-    is_theirs.then(|| i64::from_str_radix(lease, 16).ok()).flatten()
 }
 
 /// All queues at a revision, or later.

@@ -9,7 +9,9 @@ use tenure::etcd_client::{
 };
 use tenure::{Viewer, Waiter};
 
-use super::queues::{Place, Queue, Room, Sessions, Snapshot};
+use super::pools::numbered;
+use super::queues::{Place, Queue, Room, Snapshot};
+use super::sessions::Sessions;
 use crate::args::Common;
 use crate::connect;
 use crate::failure::{Failure, UNREACHABLE};
@@ -47,13 +49,6 @@ impl Reader {
     /// Returns all queues in the scope. Directories of other keys are counted only.
     pub(crate) async fn all(&self, Scope { prefix, all }: &Scope) -> Result<Snapshot, Failure> {
         let (keys, revision) = self.range(&format!("{}{prefix}", self.namespace), Values::Leave).await?;
-        let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
-        for kv in &keys {
-            if let Some(Room::Name(name)) = Room::of(&self.namespace, kv.key()) {
-                places.entry(name).or_default().push(Place::new(Waiter::from(kv)));
-            }
-        }
-        let queues = places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places));
         let read = |queue: Queue| async {
             if *all {
                 self.queue(queue.name).await.map(Queue::declared)
@@ -63,7 +58,7 @@ impl Reader {
                 Ok(queue)
             }
         };
-        let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
+        let queues = stream::iter(self.queues_of(&keys)).map(read).buffered(AT_ONCE).try_collect().await?;
         Ok(Snapshot { revision, queues, sessions: self.sessions().await })
     }
 
@@ -74,6 +69,23 @@ impl Reader {
             failure => failure,
         })?;
         Ok(Queue::new(name, queue.into_iter().map(Place::new).collect()))
+    }
+
+    /// Returns the queues `NAME/N`. If `name` is a pool, they are its numbers.
+    pub(crate) async fn numbers(&self, name: &str) -> Result<Vec<Queue>, Failure> {
+        let (keys, _) = self.range(&format!("{}{name}/", self.namespace), Values::Bring).await?;
+        let is_number = |queue: &Queue| numbered(&queue.name).is_some_and(|(pool, _)| pool == name);
+        Ok(self.queues_of(&keys).filter(is_number).collect())
+    }
+
+    fn queues_of(&self, keys: &[KeyValue]) -> impl Iterator<Item = Queue> {
+        let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
+        for kv in keys {
+            if let Some(Room::Name(name)) = Room::of(&self.namespace, kv.key()) {
+                places.entry(name).or_default().push(Place::new(Waiter::from(kv)));
+            }
+        }
+        places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places))
     }
 
     pub(crate) async fn sessions(&self) -> Sessions {
@@ -113,13 +125,16 @@ impl Reader {
         Failure::of_client(&self.endpoints, error)
     }
 
-    /// Reads all keys that begin with `prefix`, in several requests but at one revision. Also returns this revision.
+    /// Reads all keys that begin with `prefix`, in several requests. Also returns the revision of the first request.
+    ///
+    /// The later requests do not ask for that revision, since etcd may have compacted it. The model takes keys that are
+    /// newer than its revision.
     async fn range(&self, prefix: &str, values: Values) -> Result<(Vec<KeyValue>, i64), Failure> {
         let (mut from, end) = range_of(prefix);
         let mut revision = 0;
         let mut found = Vec::new();
         loop {
-            let options = GetOptions::new().with_range(end.clone()).with_limit(PAGE).with_revision(revision);
+            let options = GetOptions::new().with_range(end.clone()).with_limit(PAGE);
             let options = &if values == Values::Leave { options.with_keys_only() } else { options };
             let key = from.as_slice();
             let mut reply: GetResponse = self

@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 
 use crate::args::Common;
 use crate::cluster::live::model::Model;
-use crate::cluster::queues::{Place, Queue, Sessions};
+use crate::cluster::queues::{Place, Queue, Snapshot};
 use crate::cluster::reader::Reader;
+use crate::cluster::sessions::Sessions;
 use crate::failure::{Exit, Failure};
 use crate::options::Scope;
 use crate::output::{Output, Table, base64_unless_text, with_field};
@@ -21,7 +22,7 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
     model.read(reader.all(scope).await?);
     let mut table = Table::new(["NAME", "KIND", "HOLDERS", "WAITING", "HELD BY"]);
     for listed in model.listed() {
-        let by = listed.identities(&model.sessions).collect::<Vec<_>>().join(" ");
+        let by = listed.held_by(&model.sessions, usize::MAX);
         let holding = listed.holding().to_string();
         let waiting = listed.waiting().to_string();
         table.line([listed.name.to_string(), listed.kind().to_owned(), holding, waiting, by]);
@@ -29,7 +30,7 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
             output.note(format_args!("{}: {warning}", listed.name));
         }
     }
-    // A program gets every partition.
+    // A program gets every partition and every number.
     for queue in queues(&model) {
         table.object(queue);
     }
@@ -38,22 +39,27 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
 
 pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;
-    let mut queue = reader.queue(name.to_owned()).await?;
-    let sessions = reader.sessions().await;
+    let mut shown = name;
+    let mut model = read_name(&reader, name).await?;
     // etcdctl lists a queue by its prefix, so people add the slash.
-    if let Some(short) = name.strip_suffix('/').filter(|_| queue.places().is_empty())
-        && let Ok(other) = reader.queue(short.to_owned()).await
-        && !other.places().is_empty()
+    if let Some(short) = name.strip_suffix('/').filter(|_| model.entries(name).is_empty())
+        && let Ok(other) = read_name(&reader, short).await
+        && !other.entries(short).is_empty()
     {
         output.note(format_args!("{name}: nobody holds it and nobody waits; showing {short}"));
-        queue = other;
+        shown = short;
+        model = other;
     }
-    let queue = queue.declared();
-    if let Some(warning) = queue.warning() {
-        output.note(format_args!("{}: {warning}", queue.name));
+    let entries = model.entries(shown);
+    let sessions = &model.sessions;
+    if let Some(warning) = entries.iter().find_map(|place| place.warning()) {
+        output.note(format_args!("{shown}: {warning}"));
+    }
+    if let Some(occupancy) = model.pool(shown).and_then(|pool| pool.occupancy()) {
+        output.note(format_args!("{shown}: {occupancy}"));
     }
     let mut table = Table::new(["", "IDENTITY", "KIND", "TOKEN", "SINCE", "LEASE", "REMAINING", "VALUE"]);
-    for place in queue.places() {
+    for place in &entries {
         let lease = match place.waiter.lease() {
             0 => None,
             lease => reader.lease(lease).await?,
@@ -70,20 +76,29 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
             [
                 if place.holds { "*" } else { "" }.to_owned(),
                 sessions.label(place).to_owned(),
-                place.wish(),
+                sessions.wish(place),
                 place.waiter.token().to_string(),
                 since.unwrap_or_else(dash),
                 format!("{:x}", place.waiter.lease()),
                 remaining.unwrap_or_else(dash),
                 place.value.clone().unwrap_or_default(),
             ],
-            object(place, &sessions, lease),
+            object(place, sessions, lease),
         );
     }
-    if queue.places().is_empty() {
+    if entries.is_empty() {
         output.note(format_args!("{name}: nobody holds it and nobody waits"));
     }
     output.table(&table).await
+}
+
+/// Returns a model of one name, with its numbers if it is a pool.
+async fn read_name(reader: &Reader, name: &str) -> Result<Model, Failure> {
+    let mut queues = vec![reader.queue(name.to_owned()).await?.declared()];
+    queues.extend(reader.numbers(name).await?);
+    let mut model = Model::new(&reader.namespace, Instant::now());
+    model.read(Snapshot { queues, sessions: reader.sessions().await, ..Snapshot::default() });
+    Ok(model)
 }
 
 /// All names, each with everybody in its queue.
@@ -114,6 +129,9 @@ pub(crate) fn object(place: &Place, sessions: &Sessions, lease: Option<(Duration
         "capacity": waiter.capacity(),
         "value": place.value,
     });
+    let object = with_field(object, "priority", sessions.priority(place));
+    let object = with_field(object, "numbers", place.pool.map(|part| part.count));
+    let object = with_field(object, "number", place.number());
     let object = with_field(object, "remove", place.removal());
     with_field(object, "value_base64", base64_unless_text(waiter.value()).filter(|_| place.value.is_some()))
 }

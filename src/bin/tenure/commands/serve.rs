@@ -102,7 +102,7 @@ fn answer(question: Question, live: &Live) {
         Question::Queues(answer) => (answer, queues(model).into()),
         Question::Queue(name, answer) => {
             let entry = |place| object(place, &model.sessions, model.lease(place.waiter.lease()));
-            (answer, model.queue(&name).iter().map(entry).collect())
+            (answer, model.entries(&name).into_iter().map(entry).collect())
         }
         Question::Group(name, answer) => (answer, of_group(model, &name)),
     };

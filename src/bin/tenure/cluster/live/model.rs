@@ -3,12 +3,15 @@
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tenure::Waiter;
 use tenure::etcd_client::{Event, EventType, KeyValue};
 
-use crate::cluster::queues::{PARTITION, Place, Queue, Room, Sessions, Snapshot};
+use crate::cluster::pools::{POOL, PoolPart, Pools, numbered};
+use crate::cluster::queues::{PARTITION, Place, Queue, Room, Snapshot};
+use crate::cluster::sessions::Sessions;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
 pub(crate) const WINDOW: Duration = Duration::from_secs(5);
@@ -24,6 +27,7 @@ pub(crate) struct Model {
     /// Every key counts as an entry of a queue.
     pub(crate) is_all_queues: bool,
     names: BTreeMap<String, Name>,
+    pools: Pools,
     pub(crate) sessions: Sessions,
     leases: HashMap<i64, Lease>,
     pub(crate) revision: i64,
@@ -52,22 +56,49 @@ impl Name {
     }
 
     /// Updates the holders after a change. Returns how many are new.
-    fn settle(&mut self) -> usize {
+    fn settle(&mut self, pools: &Pools) -> usize {
+        if let Some((_, part)) = pools.of(&self.queue.name) {
+            self.queue.join(part);
+        }
         self.kind = self.queue.places().first().map_or(self.kind, Place::kind);
         self.queue.settle()
     }
 }
 
-/// One line of a list: a name, or all partitions of one.
+/// One line of a list: a name, all partitions of one, or a pool with its numbers and waiters.
 pub(crate) struct Listed<'a> {
     /// For partitions, `NAME/*`.
     pub(crate) name: Cow<'a, str>,
     names: Vec<&'a Name>,
+    /// For a pool: the count that was stated last.
+    count: Option<u32>,
 }
 
 impl<'a> Listed<'a> {
     pub(crate) fn kind(&self) -> &'static str {
-        self.names[0].kind
+        if self.count.is_some() { POOL } else { self.names[0].kind }
+    }
+
+    /// Says how full a pool is. If its replicas state different counts, the largest one counts.
+    pub(crate) fn occupancy(&self) -> Option<String> {
+        let last = self.count?;
+        let count = self.places().filter_map(|place| Some(place.pool?.count)).max().unwrap_or(last);
+        let taken = self.names.iter().filter(|name| name.queue.name != self.name && name.queue.holding() > 0).count();
+        Some(match self.waiting() {
+            0 => format!("{taken} of {count} taken"),
+            1 => format!("{taken} of {count} taken, 1 waits"),
+            waiting => format!("{taken} of {count} taken, {waiting} wait"),
+        })
+    }
+
+    /// Says who holds, by at most `most` identities, and how full a pool is.
+    pub(crate) fn held_by(&self, sessions: &'a Sessions, most: usize) -> String {
+        let identities = self.identities(sessions).take(most).collect::<Vec<_>>().join(" ");
+        match self.occupancy() {
+            Some(occupancy) if identities.is_empty() => occupancy,
+            Some(occupancy) => format!("{occupancy}: {identities}"),
+            None => identities,
+        }
     }
 
     pub(crate) fn places(&self) -> impl Iterator<Item = &'a Place> {
@@ -120,6 +151,7 @@ impl Model {
             namespace: namespace.to_owned(),
             is_all_queues: false,
             names: BTreeMap::new(),
+            pools: Pools::default(),
             sessions: Sessions::default(),
             leases: HashMap::new(),
             revision: 0,
@@ -136,10 +168,16 @@ impl Model {
         for name in self.names.values_mut() {
             name.queue = Queue::new(std::mem::take(&mut name.queue.name), Vec::new());
         }
+        self.pools = Pools::default();
+        for queue in &snapshot.queues {
+            for part in queue.places().iter().filter_map(|place| place.pool) {
+                self.pools.learn(&queue.name, part);
+            }
+        }
         for queue in snapshot.queues {
             let name = self.names.entry(queue.name.clone()).or_default();
             name.queue = queue;
-            name.settle();
+            name.settle(&self.pools);
         }
     }
 
@@ -155,7 +193,7 @@ impl Model {
             }
             for name in touched {
                 if let Some(name) = self.names.get_mut(&name) {
-                    let new = name.settle();
+                    let new = name.settle(&self.pools);
                     name.handoffs.extend(std::iter::repeat_n(self.now, new));
                     name.total += new as u64;
                     self.handoffs += new as u64;
@@ -173,12 +211,16 @@ impl Model {
             (Room::Sessions, EventType::Put) => self.sessions.put(kv),
             (Room::Sessions, EventType::Delete) => self.sessions.remove(key),
             (Room::Name(name), EventType::Put) => {
+                let place = Place::new(Waiter::from(kv));
+                if let Some(part) = place.pool {
+                    self.learn_pool(name, part);
+                }
                 let entry = self.names.entry(name.to_owned()).or_default();
                 if entry.queue.name.is_empty() {
                     name.clone_into(&mut entry.queue.name);
                 }
                 entry.queue.is_declared = self.is_all_queues;
-                entry.queue.put(Place::new(Waiter::from(kv)));
+                entry.queue.put(place);
                 return Some(name.to_owned());
             }
             (Room::Name(name), EventType::Delete) => {
@@ -187,6 +229,14 @@ impl Model {
             }
         }
         None
+    }
+
+    /// Notes what an entry of the queue `name` states. Keys of earlier releases may be in a new pool already.
+    fn learn_pool(&mut self, name: &str, part: PoolPart) {
+        let Some(pool) = self.pools.learn(name, part) else { return };
+        for (_, known) in self.names.range_mut(around(pool)).filter(|(name, _)| is_of_pool(name, pool)) {
+            known.settle(&self.pools);
+        }
     }
 
     /// Sets the time, and forgets what is too old.
@@ -198,6 +248,7 @@ impl Model {
             }
             !name.queue.places().is_empty() || !name.handoffs.is_empty()
         });
+        self.pools.retain(|pool| self.names.range(around(pool)).any(|(name, _)| is_of_pool(name, pool)));
         self.leases.retain(|_, lease| now.duration_since(lease.asked) < LEASE_KEPT);
     }
 
@@ -211,20 +262,38 @@ impl Model {
         self.names.get(name).filter(|name| name.queue.is_one()).map_or(&[], |name| name.queue.places())
     }
 
+    /// Returns the entries of a name: its queue, or who has the numbers of a pool and who waits for one.
+    pub(crate) fn entries(&self, name: &str) -> Vec<&Place> {
+        match self.pool(name) {
+            Some(pool) => pool.places().collect(),
+            None => self.queue(name).iter().collect(),
+        }
+    }
+
+    /// Returns the line of the pool `name`, if it is one.
+    pub(crate) fn pool(&self, name: &str) -> Option<Listed<'_>> {
+        self.pools.of(name).filter(|(pool, _)| *pool == name)?;
+        self.listed().into_iter().find(|listed| listed.name == name)
+    }
+
     /// Returns the same names as a list shows them.
     pub(crate) fn listed<'a>(&'a self) -> Vec<Listed<'a>> {
         let mut lines: BTreeMap<Cow<'a, str>, Vec<&'a Name>> = BTreeMap::new();
         for name in self.names() {
             let line = match name.queue.name.rsplit_once('/') {
                 Some((group, _)) if name.kind == PARTITION => format!("{group}/*").into(),
-                _ => name.queue.name.as_str().into(),
+                _ => match self.pools.of(&name.queue.name) {
+                    Some((pool, _)) if name.kind == "mutex" => pool.into(),
+                    _ => name.queue.name.as_str().into(),
+                },
             };
             lines.entry(line).or_default().push(name);
         }
-        let in_order = |(name, mut names): (_, Vec<&'a Name>)| {
-            // Partition 2 comes before partition 10.
-            names.sort_by_key(|name| name.queue.name.len());
-            Listed { name, names }
+        let in_order = |(line, mut names): (Cow<'a, str>, Vec<&'a Name>)| {
+            // Number 2 comes before number 10, and the waiters of a pool come last.
+            names.sort_by_key(|name| (name.queue.name == line, name.queue.name.len()));
+            let count = self.pools.of(&line).filter(|(pool, _)| *pool == line).map(|(_, part)| part.count);
+            Listed { name: line, names, count }
         };
         lines.into_iter().map(in_order).collect()
     }
@@ -258,6 +327,15 @@ impl Model {
     pub(crate) fn learn(&mut self, lease: i64, answer: Option<(Duration, Duration)>) {
         self.leases.insert(lease, Lease { asked: self.now, answer });
     }
+}
+
+/// Returns a range of names that has `pool` and all names below it. `0` follows `/`.
+fn around(pool: &str) -> Range<String> {
+    pool.to_owned()..format!("{pool}0")
+}
+
+fn is_of_pool(name: &str, pool: &str) -> bool {
+    name == pool || numbered(name).is_some_and(|(of, _)| of == pool)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::Serialize;
 
 use crate::cluster::live::model::{Listed, Model};
+use crate::cluster::pools::POOL;
 use crate::cluster::queues::{PARTITION, Place};
 
 /// How long hand-offs are counted for one point of a name's line, and how many points it has: five minutes.
@@ -36,13 +37,15 @@ const ROUNDING: Duration = Duration::from_secs(1);
 /// How many findings are shown at most.
 const FINDINGS: usize = 100;
 
-/// One name, or all partitions of one, as the page shows it.
+/// One name, all partitions of one, or a pool, as the page shows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) kind: &'static str,
     /// The name of the group, for its members and for its partitions.
     pub(crate) group: Option<String>,
+    /// For a pool: how full it is, in words.
+    pub(crate) occupancy: Option<String>,
     /// The identities of the first few who hold.
     pub(crate) holders: Vec<String>,
     pub(crate) more_holders: usize,
@@ -242,6 +245,7 @@ impl Summary {
             name: name.to_owned(),
             kind,
             group: group.map(str::to_owned),
+            occupancy: listed.occupancy(),
             holders: identities.by_ref().take(HOLDERS).map(str::to_owned).collect(),
             more_holders: identities.count(),
             holding: listed.holding(),
@@ -264,7 +268,9 @@ impl Summary {
         }
         // Leaders and members stay for as long as they run, and partitions move many at once.
         let past = self.names.get(&row.name).filter(|_| row.group.is_none() && row.kind != "election");
+        // A replica may keep its number for as long as it runs.
         if let (Some(held), Some(past)) = (row.held, past)
+            && row.kind != POOL
             && past.holds.len() >= HOLDS_AT_LEAST
             && let Some(longest) = past.holds.iter().max()
         {
@@ -279,9 +285,10 @@ impl Summary {
         {
             find(format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
         }
-        if let Some((granted, remaining)) = listed.holders().next().and_then(|it| model.lease(it.waiter.lease()))
-            && remaining + ROUNDING <= granted / 4
-        {
+        // Each number of a pool is a lock of its own.
+        let holders = listed.holders().take(if row.kind == POOL { usize::MAX } else { 1 });
+        let mut leases = holders.filter_map(|holder| model.lease(holder.waiter.lease()));
+        if let Some((_, remaining)) = leases.find(|(granted, remaining)| *remaining + ROUNDING <= *granted / 4) {
             let seconds = (remaining + ROUNDING).as_secs();
             find(format!("the holder's lease expires in less than {seconds} s unless it is renewed"));
         }

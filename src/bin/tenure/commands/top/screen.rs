@@ -16,6 +16,9 @@ use crate::printable::printable;
 /// How many holders are named at most.
 const NAMED: usize = 12;
 
+/// The least width of the column for what an entry asks for.
+const WISH: usize = 13;
+
 /// What does not change between two drawings.
 pub(crate) struct Screen {
     /// The names that are shown, and the address of etcd.
@@ -68,7 +71,7 @@ impl Screen {
         let (names, cursor) = view.names(model, lines(area));
         let rows = names.iter().enumerate().map(|(at, listed)| {
             let holder = listed.holders().next();
-            let by = listed.identities(&model.sessions).take(NAMED).collect::<Vec<_>>().join(" ");
+            let by = listed.held_by(&model.sessions, NAMED);
             let rate = model.rate(listed.handoffs());
             let row = Row::new([
                 Cell::from(printable(&listed.name)),
@@ -117,7 +120,8 @@ impl Screen {
                 let holding = listed.holding();
                 let waiting = listed.waiting();
                 let rate = model.rate(listed.handoffs());
-                format!("{holding} hold, {waiting} wait, {rate:.1} hand-offs/s")
+                let state = listed.occupancy().unwrap_or_else(|| format!("{holding} hold, {waiting} wait"));
+                format!("{state}, {rate:.1} hand-offs/s")
             }
             None => "nobody holds it and nobody waits".to_owned(),
         };
@@ -128,7 +132,7 @@ impl Screen {
                 right((visible.start + at).to_string()),
                 Cell::from(if place.holds { "*" } else { "" }),
                 self.holder(model.sessions.label(place).to_owned(), place.holds),
-                Cell::from(printable(&place.wish()).into_owned()),
+                Cell::from(printable(&model.sessions.wish(place)).into_owned()),
                 right(place.waiter.token().to_string()),
                 right(age(place, now)),
                 right(lease),
@@ -148,11 +152,12 @@ impl Screen {
             right("LEASE".into()),
             Cell::from("VALUE"),
         ]);
+        let wish = places[visible.clone()].iter().map(|place| model.sessions.wish(place).len()).fold(WISH, usize::max);
         let widths = [
             Constraint::Length(4),
             Constraint::Length(1),
             Constraint::Fill(4),
-            Constraint::Length(13),
+            Constraint::Length(u16::try_from(wish).unwrap_or(u16::MAX)),
             Constraint::Length(9),
             Constraint::Length(6),
             Constraint::Length(14),

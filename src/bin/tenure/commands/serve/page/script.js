@@ -90,7 +90,8 @@ function draw(name) {
   }
   const [, kind, holder, , , waiting, handoffs] = row.cells;
   text(kind, name.kind);
-  text(holder, name.holders.join(" ") + (name.more_holders ? ` and ${name.more_holders} more` : ""));
+  const holders = name.holders.join(" ") + (name.more_holders ? ` and ${name.more_holders} more` : "");
+  text(holder, [name.occupancy, holders].filter(Boolean).join(": "));
   text(waiting, name.waiting || "");
   handoffs.replaceChildren(...(name.line.some((count) => count > 0) ? [rate(name.line), line(name.line)] : []));
   age(row, name);
@@ -141,11 +142,19 @@ function fill(table, entries, cells) {
   table.hidden = entries.length === 0;
 }
 
+// What an entry of a queue asks for, in the words of `tenure show`.
+function wish({ kind, numbers, number, priority }) {
+  if (numbers) return number === undefined ? "any number" : `number ${number}`;
+  return priority ? `${kind}, priority ${priority}` : kind;
+}
+
 async function details() {
   const reply = await fetch((group ? "/api/groups/" : "/api/queues/") + encodeURIComponent(opened));
   if (!reply.ok) return;
   const found = await reply.json();
   $("#nobody").hidden = (group ? found.members : found).length > 0;
+  text($("#occupancy"), names.get(opened)?.occupancy);
+  $("#occupancy").hidden = !$("#occupancy").textContent;
   if (group) {
     fill($("#members"), found.members, (member) => [member.identity, member.value, member.lease]);
     fill($("#partitions"), found.partitions, ({ partition, holder, next, token }) =>
@@ -157,7 +166,7 @@ async function details() {
     const lease = entry.remove ? `none; to remove the key: ${entry.remove}` : entry.lease;
     const who = entry.remove ? "(key without a lease)" : entry.identity;
     const left = entry.ttl && `${duration(entry.remaining)} of ${duration(entry.ttl)}`;
-    return [entry.holds ? "★" : "", who, entry.kind, entry.token, since, lease, left, entry.value];
+    return [entry.holds ? "★" : "", who, wish(entry), entry.token, since, lease, left, entry.value];
   });
 }
 

@@ -1,0 +1,106 @@
+//! What the sessions' own keys say: who owns which lease, and the priorities of candidates. No I/O.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use tenure::Waiter;
+use tenure::etcd_client::KeyValue;
+
+use super::queues::{Place, lease_of, states};
+
+/// The part of a path below which keys belong to no queue.
+pub(super) const SESSION: &str = "~session";
+
+/// Where priorities are stated. Earlier releases use only the second, and only after a candidate's probation.
+const PRIORITIES: [&str; 2] = ["rank", "priority"];
+
+/// Empty if this user may not read the keys.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sessions {
+    owners: BTreeMap<i64, String>,
+    /// By [`candidate_of`] and the key that states it.
+    priorities: BTreeMap<(String, String), u32>,
+}
+
+impl Sessions {
+    /// Where their keys lie.
+    pub(crate) fn prefix(namespace: &str) -> String {
+        format!("{namespace}{SESSION}/")
+    }
+
+    pub(crate) fn new(kvs: &[KeyValue]) -> Self {
+        let mut sessions = Self::default();
+        for kv in kvs {
+            sessions.put(kv);
+        }
+        sessions
+    }
+
+    /// Adds one of these keys. Other messages than priorities are ignored.
+    pub(crate) fn put(&mut self, kv: &KeyValue) {
+        #[derive(Deserialize)]
+        struct StatedPriority {
+            priority: u32,
+        }
+        let waiter = Waiter::from(kv);
+        if let Some(lease) = session_of(waiter.key()) {
+            self.owners.insert(lease, waiter.identity().to_owned());
+        } else if let Some(about) = priority_of(waiter.key())
+            && let Ok(StatedPriority { priority }) = serde_json::from_slice(kv.value())
+        {
+            self.priorities.insert(about, priority);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        if let Some(lease) = session_of(key) {
+            self.owners.remove(&lease);
+        } else if let Some(about) = priority_of(key) {
+            self.priorities.remove(&about);
+        }
+    }
+
+    /// Returns what people read as its identity.
+    pub(crate) fn label<'a>(&'a self, place: &'a Place) -> &'a str {
+        if place.waiter.lease() == 0 { "(key without a lease)" } else { self.identity(place) }
+    }
+
+    /// Returns its identity: from its own key, from its session's key, or the last part of its key.
+    pub(crate) fn identity<'a>(&'a self, place: &'a Place) -> &'a str {
+        let owner = self.owners.get(&place.waiter.lease()).filter(|_| !states(&place.waiter));
+        owner.map_or(place.waiter.identity(), String::as_str)
+    }
+
+    /// Returns the priority of a candidate, if it states one.
+    pub(crate) fn priority(&self, place: &Place) -> Option<u32> {
+        let first = (candidate_of(place.waiter.key()), String::new());
+        let ((candidate, _), priority) = self.priorities.range(&first..).next()?;
+        (*candidate == first.0).then_some(*priority)
+    }
+
+    /// Returns what it asks for, with its priority.
+    pub(crate) fn wish(&self, place: &Place) -> String {
+        let priority = self.priority(place).map(|priority| format!(", priority {priority}"));
+        format!("{}{}", place.wish(), priority.unwrap_or_default())
+    }
+}
+
+/// Returns the lease whose owner this key names.
+fn session_of(key: &str) -> Option<i64> {
+    let (room, lease) = key.rsplit_once('/')?;
+    let is_theirs = room.rsplit('/').next() == Some(SESSION);
+    is_theirs.then(|| i64::from_str_radix(lease, 16).ok()).flatten()
+}
+
+/// Returns the candidate whose priority this key states, and the key.
+fn priority_of(key: &str) -> Option<(String, String)> {
+    let (namespace, message) = key.split_once(&Sessions::prefix(""))?;
+    let (room, rest) = message.split_once('/')?;
+    PRIORITIES.contains(&room).then(|| (candidate_of(&format!("{namespace}{rest}")), key.to_owned()))
+}
+
+/// Returns a key of a queue up to its lease. That part stays when the candidate moves to the back.
+fn candidate_of(key: &str) -> String {
+    let (queue, _) = key.rsplit_once('/').unwrap_or_default();
+    format!("{queue}/{}", lease_of(key))
+}
