@@ -2,7 +2,7 @@
 //!
 //! 1. A proxy may answer by itself, with any code and text, also after it has passed the request on. So a code is no
 //!    proof, and neither is a part of a text.
-//! 2. There are three proofs: our own transport has not sent the request; HTTP/2 has refused its stream; etcd has refused
+//! 2. There are three proofs: our own transport has not sent the request; it came after the GOAWAY of HTTP/2; etcd has refused
 //!    it with one of its own whole texts.
 
 use std::error::Error as StdError;
@@ -134,18 +134,18 @@ fn guess(code: i32, message: &str) -> Verdict {
     }
 }
 
-/// Returns whether the client's own transport has kept the request, or HTTP/2 has refused its stream. Only the client can
+/// Returns whether the client's own transport has kept the request, or a GOAWAY has refused it. Only the client can
 /// give a status a source, so no server can imitate this.
 pub(crate) fn was_not_sent(status: &Status) -> bool {
     let mut causes = iter::successors(status.source(), |&cause| cause.source());
-    causes.any(|cause| cause.is::<Unsent>() || cause.is::<tonic::ConnectError>() || is_refused_stream(cause))
+    causes.any(|cause| cause.is::<Unsent>() || cause.is::<tonic::ConnectError>() || is_after_goaway(cause))
 }
 
-/// RFC 9113, 8.7: the server has not processed a stream that it refuses, or one above the last of its GOAWAY. h2 reports
-/// the server's GOAWAY only to such streams.
-fn is_refused_stream(cause: &(dyn StdError + 'static)) -> bool {
-    let Some(error) = cause.downcast_ref::<h2::Error>() else { return false };
-    error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+/// The server has not processed the streams above the last one that its GOAWAY names, and h2 reports the GOAWAY only to
+/// those (RFC 9113, 8.7). REFUSED_STREAM should mean the same, but HAProxy also sends it when a connection to its member
+/// ends before the reply (haproxy #3414).
+fn is_after_goaway(cause: &(dyn StdError + 'static)) -> bool {
+    cause.downcast_ref::<h2::Error>().is_some_and(|error| error.is_remote() && error.is_go_away())
 }
 
 /// Returns the failure of a request that has never left, because no connection was found for this reason.

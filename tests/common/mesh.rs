@@ -6,9 +6,10 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
+use futures_util::stream;
 use http_body_util::{BodyExt as _, Full};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -32,6 +33,8 @@ pub(crate) enum Says {
     Status(Code, &'static str),
     /// A page of HTML with this HTTP status.
     Page(u16),
+    /// It resets the stream with REFUSED_STREAM.
+    Reset,
 }
 
 /// What becomes of a request that the proxy answers by itself.
@@ -116,6 +119,10 @@ impl Says {
     fn response(self) -> Response {
         match self {
             Self::Status(code, text) => Status::new(code, text).into_http(),
+            Self::Reset => {
+                let refused = stream::iter([Err::<Vec<u8>, _>(h2::Error::from(h2::Reason::REFUSED_STREAM))]);
+                ([(CONTENT_TYPE, "application/grpc")], axum::body::Body::from_stream(refused)).into_response()
+            }
             Self::Page(status) => {
                 let status = StatusCode::from_u16(status).expect("tests use real ones");
                 (status, Html("<html>an error</html>")).into_response()

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use tonic::Code;
 
 /// Each of these would mean "not applied" if only its code or a part of its text counted.
-const ANSWERS: [Says; 10] = [
+const ANSWERS: [Says; 11] = [
     ENVOY,
     Says::Status(Code::Unavailable, "tcp connect error"),
     Says::Status(Code::Unavailable, "the pool has no leader"),
@@ -20,6 +20,7 @@ const ANSWERS: [Says; 10] = [
     Says::Status(Code::Unimplemented, ""),
     Says::Page(502),
     Says::Page(404),
+    Says::Reset,
 ];
 
 /// Runs `test` for each answer, with a session that connects by itself and with one on a client of etcd-client.

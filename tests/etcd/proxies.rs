@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use crate::common::mesh::{ENVOY, Fate, Mesh};
 use crate::common::port::Port;
+use crate::common::proxy::Mode;
 use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
 use crate::common::web_proxy::{LISTEN, WebProxy};
 use crate::common::{LONG, TestResult, World, equals, soon, until};
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{Client, Txn, TxnOp};
 use tenure::testing::{Etcd, FakeEtcd};
-use tenure::{Session, SessionBuilder};
+use tenure::{Error, Session, SessionBuilder};
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt as _;
 
@@ -133,6 +134,27 @@ async fn writes_that_http2_has_refused_are_sent_again() -> TestResult {
         Ok(())
     };
     try_join_all((0..8).map(write)).await?;
+    Ok(session.close().await?)
+}
+
+#[tokio::test]
+async fn a_write_whose_reply_haproxy_has_lost_is_not_sent_again() -> TestResult {
+    if Haproxy.is_missing() {
+        return Ok(());
+    }
+    let world = World::on(Etcd::start().await?).await?;
+    let detour = world.detour()?;
+    let haproxy = Haproxy.before(&detour.endpoint).await?;
+    let session = open(std::slice::from_ref(&haproxy.endpoint)).await?;
+    let guard = session.mutex("name").lock().await?;
+    detour.link.set(Mode::FreezeAnswers);
+    let cut = async {
+        until("etcd has the write", async || !world.keys("data").await.is_empty()).await;
+        detour.link.reset().await;
+    };
+    let (outcome, ()) = tokio::join!(guard.txn(Txn::new().and_then([TxnOp::put("data", "", None)])), cut);
+    assert_eq!(world.client().get("data", None).await?.kvs()[0].version(), 1);
+    assert!(matches!(outcome, Err(Error::Unknown)), "{outcome:?}");
     Ok(session.close().await?)
 }
 
