@@ -1,6 +1,10 @@
 //! Why one call to etcd has failed.
 
-use super::status::{Verdict, is_without_effect, verdict};
+use etcd_client::Txn;
+use etcd_client::proto::PbTxnRequest;
+use prost::Message as _;
+
+use super::status::{Verdict, is_without_effect, verdict, was_too_large_to_read};
 
 /// The error of a call that has a time limit.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +29,12 @@ impl CallError {
     /// Returns whether it is proved that etcd has not applied the request, and never will.
     pub(crate) fn is_without_effect(&self) -> bool {
         matches!(self, Self::Etcd(error) if is_without_effect(error))
+    }
+
+    /// Returns whether etcd has not even read `txn`, because it is too large.
+    pub(crate) fn is_too_large(&self, txn: &Txn) -> bool {
+        let size = PbTxnRequest::from(txn.clone()).encoded_len();
+        matches!(self, Self::Etcd(error) if was_too_large_to_read(error, size))
     }
 
     /// Returns whether the request may still take effect. With "no space", etcd is done with it one way or the other.

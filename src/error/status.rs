@@ -79,9 +79,6 @@ const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: value is provided", Never),
 ];
 
-/// How etcd's gRPC server begins to say that it has not read a request. Its limit is a little higher than etcd's.
-const NOT_READ: &str = "grpc: received message larger than max (";
-
 /// Judges a failed call.
 pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
     match error {
@@ -105,7 +102,14 @@ pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
 pub(crate) fn is_without_effect(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else { return false };
     let is_refused = refusal(status.message()).is_some_and(|verdict| verdict != Exhausted);
-    is_refused || status.message().starts_with(NOT_READ) || was_not_sent(status)
+    is_refused || was_not_sent(status)
+}
+
+/// Returns whether etcd's gRPC server has not read a request of `size` bytes, because that is above its limit. Only the
+/// size tells this from a reply that is too large for `grpc-proxy`, which has the same words.
+pub(super) fn was_too_large_to_read(error: &etcd_client::Error, size: usize) -> bool {
+    let beginning = format!("grpc: received message larger than max ({size} vs. ");
+    matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().starts_with(&beginning))
 }
 
 /// Judges the code and the text of an [`Error::Etcd`](super::Error::Etcd), which begins with where it happened.
@@ -208,7 +212,6 @@ mod tests {
         (Code::InvalidArgument, "etcdserver: revision of auth store is old", Reauthenticate, true),
         (Code::NotFound, "etcdserver: requested lease not found", NoLease, true),
         (Code::PermissionDenied, "etcdserver: permission denied", Never, true),
-        (Code::ResourceExhausted, "grpc: received message larger than max (3000008 vs. 2097152)", Never, true),
         // Through `grpc-proxy`.
         (Code::Unknown, "auth: revision of auth store is old", Reauthenticate, true),
         (Code::Unknown, "etcdserver: requested lease not found", NoLease, true),
@@ -220,6 +223,7 @@ mod tests {
         (Code::Unavailable, "etcdserver: server stopped", Unknown, false),
         (Code::Unavailable, "etcdserver: request timed out", Unknown, false),
         (Code::DeadlineExceeded, "context deadline exceeded", Unknown, false),
+        (Code::ResourceExhausted, "grpc: received message larger than max (3000008 vs. 2097152)", Never, false),
         (Code::OutOfRange, "Error, decoded message length too large: found 6000155 bytes", Never, false),
         // The connection.
         (Code::Cancelled, "Timeout expired", Unknown, false),

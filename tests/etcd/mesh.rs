@@ -9,11 +9,12 @@ use tokio::sync::oneshot;
 use tonic::Code;
 
 /// Each of these would mean "not applied" if only its code or a part of its text counted.
-const ANSWERS: [Says; 11] = [
+const ANSWERS: [Says; 12] = [
     ENVOY,
     Says::Status(Code::Unavailable, "tcp connect error"),
     Says::Status(Code::Unavailable, "the pool has no leader"),
     Says::Status(Code::ResourceExhausted, "too many requests"),
+    Says::Status(Code::ResourceExhausted, "grpc: received message larger than max (3000008 vs. 2097152)"),
     Says::Status(Code::Unauthenticated, "Jwt is expired"),
     Says::Status(Code::PermissionDenied, "RBAC: access denied"),
     Says::Status(Code::NotFound, "lease not found in the cache"),
@@ -142,6 +143,19 @@ async fn a_request_that_the_proxy_passes_on_late_creates_no_key() -> TestResult 
         Ok(())
     })
     .await
+}
+
+/// The first size is above etcd's own limit, the second one above that of its gRPC server.
+#[tokio::test]
+async fn a_write_that_is_too_large_is_refused_for_certain() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let session = etcd.session(LONG).await?;
+    let guard = session.mutex("name").lock().await?;
+    for size in [1_600_000, 3_000_000] {
+        let outcome = guard.txn(Txn::new().and_then([TxnOp::put("data", vec![0; size], None)])).await;
+        assert!(matches!(&outcome, Err(Error::Etcd { message, .. }) if message.contains("too large")), "{outcome:?}");
+    }
+    Ok(session.close().await?)
 }
 
 /// etcd applies a write that fills its database, and answers as it does to one that it has refused.
