@@ -43,9 +43,9 @@ impl Names {
         known.get(|| (self.lookup)(host, port)).await
     }
 
-    /// Returns whether `url` stands for the address `at` now.
+    /// Returns whether `url` stands for the address `at`, or did when it could last be resolved.
     pub(super) async fn leads_to(&self, url: &str, at: SocketAddr) -> bool {
         let Ok(url) = url.parse() else { return false };
-        matches!(self.resolve(&url).await, Ok(Outcome::New(found)) if found.contains(&at))
+        matches!(self.resolve(&url).await, Ok(Outcome::New(found) | Outcome::Earlier(found)) if found.contains(&at))
     }
 }
