@@ -603,7 +603,9 @@ fn a_kind_of_request_that_never_succeeds_is_found() {
 fn attempts_without_a_chance_are_not_counted() {
     // A process that is cut off fails at once, again and again.
     let mut burst = tried(10 * CHANCES, 0);
-    burst.iter_mut().for_each(|event| event.at /= 100);
+    for event in &mut burst {
+        event.at /= 100;
+    }
     assert_eq!(broken(&[burst]), NOTHING);
     let answers =
         |times: &[Nanos]| times.iter().map(|time| by_director(time * SECOND, What::Answered)).collect::<Vec<_>>();
@@ -671,7 +673,9 @@ fn observers_that_see_nothing_are_found() {
         [put(revision, &key, &key), by_director(revision as Nanos, What::Deleted { revision, key: last })]
     };
     let mut changes: Vec<_> = (1..=CHANCES as i64).flat_map(change).collect();
-    changes.iter_mut().for_each(|event| event.at *= SECOND);
+    for event in &mut changes {
+        event.at *= SECOND;
+    }
     let name = "leader".to_owned();
     let campaigns = at(0, 1, What::Asked { ask: 0, name, kind: Kind::Election, how: How::Run });
     assert_eq!(broken(&[changes.clone(), vec![campaigns.clone()]]), [Rule::Successes]);

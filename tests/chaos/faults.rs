@@ -333,9 +333,13 @@ impl Injector {
         let mode = if fault == Fault::FreezeWorkerFromAll { Mode::Freeze } else { Mode::Cut };
         let links = self.stage.clients[slot].iter().enumerate();
         let links: Vec<_> = links.filter(|(to, _)| fault != Fault::CutWorkerFromMember || *to == member).collect();
-        links.iter().for_each(|(_, link)| link.set(mode));
+        for (_, link) in &links {
+            link.set(mode);
+        }
         sleep(length).await;
-        links.iter().for_each(|(_, link)| link.set(Mode::Pass));
+        for (_, link) in &links {
+            link.set(Mode::Pass);
+        }
         Ok(())
     }
 

@@ -101,5 +101,7 @@ pub(crate) async fn end<H: Held>(worker: &Worker, held: H, way: Way) {
             Err(error) => format!("{error:?}"),
         },
     };
-    holds.into_iter().for_each(|hold| worker.log.say(What::Ended { hold, why: why.clone() }));
+    for hold in holds {
+        worker.log.say(What::Ended { hold, why: why.clone() });
+    }
 }

@@ -197,7 +197,9 @@ async fn act(stage: &Arc<Stage>, seed: u64, length: Duration) -> Result {
     tokio::join!(timeout(limit + Duration::from_nanos(RECOVERY), ended), commands::last_turn(stage, limit)).0.ok();
     stage.note(store.remains(limit).await?);
     store.catch_up().await?;
-    scribes.iter().for_each(|scribe| scribe.abort());
+    for scribe in &scribes {
+        scribe.abort();
+    }
     deserter.map_or(Ok(()), |deserter| Err(deserter.into()))
 }
 
@@ -218,7 +220,9 @@ fn keep(stage: &Stage, seed: u64, events: &[Event], violations: &[Violation]) ->
     }
     history.flush()?;
     let mut notes = format!("seed {seed}\n");
-    violations.iter().for_each(|violation| notes += &format!("{violation}\n"));
+    for violation in violations {
+        notes += &format!("{violation}\n");
+    }
     fs::write(dir.join("violations"), notes)?;
     Ok(dir)
 }

@@ -253,7 +253,9 @@ pub(crate) async fn put<H: Held>(
     let applied = apply(held, Txn::new().and_then(puts)).await;
     worker.tried("write fenced", applied.is_ok());
     applied.ok()?;
-    written.into_iter().for_each(|fenced| worker.log.say(fenced));
+    for fenced in written {
+        worker.log.say(fenced);
+    }
     Some(())
 }
 

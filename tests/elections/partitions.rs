@@ -446,7 +446,9 @@ async fn replicas_that_start_together_divide_the_work_once() -> TestResult {
     }
     work.until(&[("a", 25), ("b", 25), ("c", 25), ("d", 25)]).await;
     assert_eq!(begun.load(Ordering::SeqCst), 100);
-    replicas.iter().for_each(|replica| replica.shutdown.cancel());
+    for replica in &replicas {
+        replica.shutdown.cancel();
+    }
     for replica in replicas {
         replica.stop().await?;
     }

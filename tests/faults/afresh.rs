@@ -253,7 +253,9 @@ async fn a_transfer_of_the_leadership_ends_and_the_next_one_works() -> TestResul
             assert!(matches!(refused, Err(Error::Lost(Loss::Rewound))), "{refused:?}");
             drop(term);
             let mut elected = tokio::task::JoinSet::new();
-            tickets.into_iter().for_each(|mut ticket| drop(elected.spawn(async move { ticket.granted().await })));
+            for mut ticket in tickets {
+                elected.spawn(async move { ticket.granted().await });
+            }
             let mut next = async || -> TestResult<Leadership> {
                 Ok(soon("somebody is elected", elected.join_next()).await.ok_or("nobody is left")???)
             };

@@ -78,7 +78,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Seen {
     fn on_record(&self, id: &Id, values: &Record<'_>, _: Context<'_, S>) {
         self.log(|log| {
             let span = log.spans.iter_mut().rfind(|span| span.id == id.into_u64());
-            span.into_iter().for_each(|span| values.record(&mut span.fields));
+            if let Some(span) = span {
+                values.record(&mut span.fields);
+            }
         });
     }
 
@@ -93,7 +95,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Seen {
     fn on_close(&self, id: Id, _: Context<'_, S>) {
         self.log(|log| {
             let span = log.spans.iter_mut().rfind(|span| span.id == id.into_u64());
-            span.into_iter().for_each(|span| span.closed = true);
+            if let Some(span) = span {
+                span.closed = true;
+            }
         });
     }
 }

@@ -38,7 +38,9 @@ pub(super) fn check(facts: &Facts, found: &mut Vec<Violation>) {
             found.push(Violation { rule: Rule::Steady, text });
         }
     }
-    answers.values_mut().for_each(|answers| answers.sort_unstable());
+    for answers in answers.values_mut() {
+        answers.sort_unstable();
+    }
     let steady = facts.names.iter().filter(|(name, _)| name.starts_with(NAME));
     for life in steady.flat_map(|(_, lives)| lives) {
         let Some((lost, why)) = &life.ended else { continue };
