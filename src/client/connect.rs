@@ -136,22 +136,31 @@ pub(crate) async fn log_in(
     change: impl FnOnce(ConnectOptions) -> ConnectOptions,
 ) -> Result<Connected> {
     let options = change(reach.options().await.map_err(|error| invalid(option, &names, &error))?);
-    let (begun, mut delays, mut clients) = (Instant::now(), retry::delays(), FuturesUnordered::new());
-    let (answer, opening) = (patience.unwrap_or(CALL_LIMIT), Opening::begin(&names, patience));
+    let begun = Instant::now();
+    let mut delays = retry::delays();
+    let mut clients = FuturesUnordered::new();
+    let answer = patience.unwrap_or(CALL_LIMIT);
+    let opening = Opening::begin(&names, patience);
     loop {
         clients.push(reach.client(options.clone()));
-        let error = match timeout(SLOW_LOGIN, clients.next()).await {
-            Ok(Some(Ok(client))) => {
+        let Ok(Some(connected)) = timeout(SLOW_LOGIN, clients.next()).await else {
+            if begun.elapsed() < answer {
+                continue;
+            }
+            return Err(no_answer(answer).at(&names));
+        };
+        let error = match connected {
+            Ok(client) => {
                 drop(clients);
                 return Ok(Connected { client, endpoints: names, reach: Some(reach) });
             }
-            Ok(Some(Err(error @ etcd_client::Error::GRpcStatus(_)))) => error,
-            Ok(Some(Err(error))) => return Err(invalid(option, &names, &error)),
-            _ if begun.elapsed() < answer => continue,
-            _ => return Err(no_answer(answer).at(&names)),
+            Err(error @ etcd_client::Error::GRpcStatus(_)) => error,
+            Err(error) => return Err(invalid(option, &names, &error)),
         };
         let limit = patience.unwrap_or(if clients.is_empty() { CONNECT_LIMIT } else { CALL_LIMIT });
-        let (delay, verdict, error) = (delays.next(), verdict(&error), Error::from(error).at(&names));
+        let delay = delays.next();
+        let verdict = verdict(&error);
+        let error = Error::from(error).at(&names);
         if verdict == Verdict::Never || begun.elapsed() + delay >= limit {
             return Err(error);
         }

@@ -57,7 +57,8 @@ impl Settings {
         if let (Options::Fixed(_), Some(valid)) = (&self.options, self.valid.last()) {
             return Ok(valid);
         }
-        let (endpoints, options) = (self.endpoints.clone(), self.options.clone());
+        let endpoints = self.endpoints.clone();
+        let options = self.options.clone();
         let read = move || {
             let options = match options {
                 Options::Fixed(options) => *options,
