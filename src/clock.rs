@@ -60,8 +60,34 @@ impl Moment {
     }
 }
 
+/// A date that a test has set.
+#[cfg(feature = "fake")]
+struct SetDate {
+    date: SystemTime,
+    at: Moment,
+    /// The date counts as long as this lives: the thread may run another test afterwards.
+    owner: std::sync::Weak<dyn Send>,
+}
+
+#[cfg(feature = "fake")]
+thread_local! {
+    static SET_DATE: std::cell::RefCell<Option<SetDate>> = const { std::cell::RefCell::new(None) };
+}
+
+/// Lets [`wall_time`] go on from `date` in this thread, as long as `owner` lives.
+#[cfg(feature = "fake")]
+pub(crate) fn set_date(date: SystemTime, owner: std::sync::Weak<dyn Send>) {
+    SET_DATE.set(Some(SetDate { date, at: Moment::now(), owner }));
+}
+
 /// Returns the date and time. If a test has paused the runtime's clock, they follow that clock.
 pub(crate) fn wall_time() -> SystemTime {
+    #[cfg(feature = "fake")]
+    if let Some(date) = SET_DATE.with_borrow(|set| {
+        set.as_ref().filter(|set| set.owner.strong_count() > 0).map(|set| set.date + Moment::now().since(set.at))
+    }) {
+        return date;
+    }
     #[cfg(feature = "fake")]
     if let Some(now) = paused() {
         use std::sync::LazyLock;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use etcd_client::Client;
 use tonic::{Code, Status};
@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use self::faults::{Fault, LineId};
 use self::network::FakeLine;
 use self::server::Server;
-use crate::{Error, Result, Session};
+use crate::{Error, Result, Session, clock};
 
 mod faults;
 mod kv;
@@ -107,6 +107,15 @@ impl FakeEtcd {
         });
         let channel = service::channel(FakeLine { id, server: self.server.clone() });
         Client::from_channel(channel, Some(crate::connect_options())).await.map_err(Error::from)
+    }
+
+    /// Sets the date by which [jobs](crate::guide::testing#a-schedule) go. It then advances with tokio's clock.
+    ///
+    /// Call this before a schedule starts. The date counts for this thread, as long as this etcd lives.
+    /// `SystemTime::now()` does not change.
+    pub fn set_date(&self, date: impl Into<SystemTime>) {
+        let owner = Arc::downgrade(&self.server);
+        clock::set_date(date.into(), owner);
     }
 
     // Faults of the network.
