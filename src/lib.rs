@@ -153,7 +153,7 @@ pub use guard::{Guard, Lost};
 pub use kind::Kind;
 pub use lock::{Grant, MultiGuard, Mutex, ReentrantMutex, RwLock, Semaphore, Ticket};
 pub use numbers::{Number, NumberPool};
-pub use once::{Once, Schedule, ScheduledSlot, Slot};
+pub use once::{JobStatus, JobTry, Once, Schedule, ScheduledSlot, Slot};
 pub use partitions::{Assignment, Partition, Partitions};
 pub use queue::waiter::Waiter;
 pub use registration::Registration;

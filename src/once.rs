@@ -2,37 +2,40 @@
 //!
 //! 1. The record is read under the lock, and written in a transaction that etcd applies only while the lock is held. So
 //!    nobody who has lost the lock can record a run, and nobody who holds it can miss one.
-//! 2. Each record is on a lease of its own, which nobody renews: records go by themselves.
+//! 2. Records go by themselves: `records.rs` says how.
+//! 3. The status of a job is for people. Without it, no slot runs twice while its record is kept.
 
+mod date;
+mod publish;
+mod records;
 mod schedule;
 mod slot;
+mod status;
 mod times;
 
 use std::any::type_name;
 use std::convert::Infallible;
 use std::future::Future;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use tokio::time::timeout;
-
+pub(crate) use self::records::read_status;
+use self::records::{JobRecords, has_expired};
 pub use self::schedule::{Schedule, ScheduledSlot};
 pub use self::slot::Slot;
 use self::slot::{Counts, until_answered};
-use crate::error::{Error, Result};
+pub use self::status::{JobStatus, JobTry};
+use self::times::Window;
+use crate::clock::wall_time;
+use crate::error::Result;
 use crate::guard::Guard;
 use crate::guard::runner::{Runner, after_work};
 use crate::lock::Mutex;
-use crate::owner::lease_of;
 use crate::session::Session;
-use etcd_client::{Compare, CompareOp, KeyValue, Txn, TxnOp};
-
-/// Where the records lie, beside the queue.
-const ROOM: &str = "once";
 
 /// The warning for work that has finished, if etcd does not answer afterwards.
 const UNRECORDED: &str = "etcd has not confirmed the record of a slot: another replica may run it again";
 
-/// How long a slot is remembered by default.
+/// How long a slot and the status are remembered by default.
 const KEEP: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A job that one replica runs for each slot: cron for services with several replicas.
@@ -76,12 +79,19 @@ pub struct Once {
     keep: Option<Duration>,
     grace: Duration,
     counts: Counts,
+    clock: fn() -> SystemTime,
 }
 
 impl Session {
     /// Returns a handle to the job `name`. Makes no request. The rules for names are those of [`Session::mutex`].
     pub fn once(&self, name: impl AsRef<str>) -> Once {
-        Once { mutex: self.mutex(name), keep: None, grace: Duration::ZERO, counts: Counts::FromSuccess }
+        Once {
+            mutex: self.mutex(name),
+            keep: None,
+            grace: Duration::ZERO,
+            counts: Counts::FromSuccess,
+            clock: wall_time,
+        }
     }
 }
 
@@ -96,7 +106,10 @@ impl Once {
     /// Remembers each slot for this long: 7 days by default. A slot that is asked for again later than that runs again.
     /// In a [schedule](Self::every), this time begins when the next slot is due, and the default is one hour.
     ///
-    /// A slot costs etcd one small key and one lease for this time.
+    /// A slot costs etcd one small key and one lease for this time. The replicas' clocks decide when it is over.
+    ///
+    /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due. Its
+    /// default is 7 days in a schedule, too.
     pub fn keep(mut self, keep: Duration) -> Self {
         self.keep = Some(keep);
         self
@@ -105,14 +118,16 @@ impl Once {
     /// Runs `work` unless it has run for this slot already, here or in another replica. Waits while another replica is
     /// at the job. `None` means that the work has run before.
     ///
-    /// If the work returns an `Err`, the slot is left to another replica, or to the next call.
+    /// If the work returns an `Err`, the slot is left to another replica, or to the next call. The job's
+    /// [status](crate::Viewer::job) then names only the type of the error. For its text, use [`claim`](Self::claim) and
+    /// [`Slot::fail`].
     ///
     /// If the work has succeeded, and etcd does not confirm the record before the deadline, you still get the output.
     /// The crate then logs a warning, because another replica may run the slot again.
     ///
     /// # Errors
     ///
-    /// As [`Mutex::lock`]. [`Error::Lost`] if the lock was lost before the work had finished, or if etcd refuses the
+    /// As [`Mutex::lock`]. [`Error::Lost`](crate::Error::Lost) if the lock was lost before the work had finished, or if etcd refuses the
     /// record because the hold has ended. Another replica may then run the slot again, unless you chose
     /// [`at_most_once`](Self::at_most_once). The inner `Err` is the error of the work.
     ///
@@ -132,7 +147,11 @@ impl Once {
         let runner = Runner::under(&slot);
         let output = match runner.complete(async { work().await }).await? {
             Ok(output) => output,
-            Err(error) => return Ok(Err(error)),
+            Err(error) => {
+                // Not awaited, since the error need not be `Send`.
+                drop(slot.report(Some(&format!("the work has returned an error of type {}", type_name::<E>()))));
+                return Ok(Err(error));
+            }
         };
         after_work(&slot, slot.finish(), UNRECORDED).await?;
         Ok(Ok(Some(output)))
@@ -176,7 +195,7 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// As [`Mutex::lock`], and [`Error::InvalidOption`] for an empty slot.
+    /// As [`Mutex::lock`], and [`Error::InvalidOption`](crate::Error::InvalidOption) for an empty slot.
     ///
     /// # Cancel safety
     ///
@@ -191,77 +210,80 @@ impl Once {
         Ok(claimed)
     }
 
-    /// Forgets that a slot has run, so that the next call runs it again. Returns whether it had run.
+    /// Forgets that a slot has run, and its tries, so that the next call runs it again. Returns whether it had run.
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::InvalidOption`] for an empty slot, and an error if etcd does not answer.
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::InvalidOption`](crate::Error::InvalidOption) for an empty slot, and an error if etcd does not answer.
     ///
     /// # Cancel safety
     ///
     /// If you drop the future after its first poll, the slot may or may not be forgotten.
     pub async fn forget(&self, slot: impl AsRef<str>) -> Result<bool> {
-        let key = self.key(ROOM, slot.as_ref())?;
-        let session = self.mutex.session();
-        let Some(record) = self.record(&key).await? else { return Ok(false) };
-        let unchanged = Compare::mod_revision(&*key, CompareOp::Equal, record.mod_revision());
-        session.core().write_once(&Txn::new().when([unchanged]).and_then([TxnOp::delete(key, None)])).await?;
-        // If this fails, the empty lease expires.
-        let limit = session.core().call_limit;
-        let _ = timeout(limit, session.core().revoke(lease_of(&record))).await;
-        Ok(true)
+        let slot = slot.as_ref().to_owned();
+        let records = self.records()?;
+        let record = records.record(&slot).await?;
+        for record in records.tries(&slot).await?.iter().chain(&record) {
+            records.discard(record).await?;
+        }
+        let forget = move |status: &mut JobStatus, _| {
+            status.forget(&slot);
+            Vec::new()
+        };
+        records.change_status(forget).await?;
+        Ok(record.is_some_and(|record| !has_expired(&record, records.now())))
     }
 
     /// Locks the job unless the slot has run.
     async fn lock(&self, slot: &str) -> Result<Option<Slot>> {
-        if self.is_known_as_done(slot).await? {
+        let records = self.records()?;
+        records.done_key(slot)?;
+        // This saves the wait for the lock. Without an answer, the lock waits for etcd.
+        if matches!(has_run(&records, slot).await, Ok(true)) {
             return Ok(None);
         }
         loop {
             let guard = self.mutex.lock().await?;
-            match self.is_done(&guard, slot).await {
-                Ok(true) => return Ok(None),
-                Ok(false) => return self.open(guard, slot, self.keep.unwrap_or(KEEP)).await.map(Some),
-                Err(Error::Lost(loss)) => tracing::debug!(slot, %loss, "the lock of a job was lost before it began"),
-                Err(error) => return Err(error),
+            match guard.run(until_answered(|| has_run(&records, slot))).await {
+                Ok(Ok(true)) => return Ok(None),
+                Ok(Ok(false)) => return self.open(guard, slot, self.keep.unwrap_or(KEEP), None).await.map(Some),
+                Ok(Err(error)) => return Err(error),
+                Err(loss) => tracing::debug!(slot, %loss, "the lock of a job was lost before it began"),
             }
         }
     }
 
-    /// Reads the record without the lock, which saves the wait for it. Returns false if etcd does not answer.
-    async fn is_known_as_done(&self, slot: &str) -> Result<bool> {
-        Ok(matches!(self.record(&self.key(ROOM, slot)?).await, Ok(Some(_))))
-    }
-
-    /// Reads the record under the job's lock.
-    async fn is_done(&self, guard: &Guard, slot: &str) -> Result<bool> {
-        let record = self.key(ROOM, slot)?;
-        Ok(guard.run(until_answered(|| self.record(&record))).await??.is_some())
-    }
-
-    /// Turns the guard of the job's lock into a slot that has not run. Its record will be kept for `keep`.
-    async fn open(&self, guard: Guard, slot: &str, keep: Duration) -> Result<Slot> {
-        let slot = Slot { guard, id: slot.to_owned(), record: self.key(ROOM, slot)?, keep, counts: self.counts };
+    /// Turns the guard of the job's lock into a try of a slot that has not run. Its record will be kept for `keep`.
+    async fn open(&self, guard: Guard, id: &str, keep: Duration, window: Option<Window>) -> Result<Slot> {
+        let records = self.records()?;
+        let begun = Box::new(JobTry::new(id, guard.session().identity(), guard.token(), records.now()));
+        let slot = Slot { guard, id: id.to_owned(), records, keep, counts: self.counts, window, begun: begun.clone() };
+        slot.records.publish(move |status, _| status.begin(&begun, window)).await;
         if self.counts == Counts::FromStart {
-            slot.write(&slot.record).await?;
+            slot.write(&slot.records.done_key(id)?).await?;
         }
         Ok(slot)
     }
 
-    /// Returns the key of `slot` in one of the rooms beside the queue.
-    fn key(&self, room: &str, slot: &str) -> Result<String> {
-        if slot.is_empty() {
-            return Err(Error::InvalidOption { option: "slot", reason: "it is empty".to_owned() });
-        }
-        // One part of a path, so that the slots of `a` and of `a/b` never meet.
-        let slot = slot.replace('%', "%25").replace('/', "%2F");
-        Ok(format!("{}{slot}", self.mutex.queue.name()?.beside(room)))
+    fn records(&self) -> Result<JobRecords> {
+        let core = self.mutex.session().core().clone();
+        Ok(JobRecords {
+            core,
+            name: self.mutex.queue.name()?,
+            clock: self.clock,
+            keep_status: self.keep.unwrap_or(KEEP),
+        })
     }
+}
 
-    async fn record(&self, key: &str) -> Result<Option<KeyValue>> {
-        let core = self.mutex.session().core();
-        Ok(core.read(|mut kv| async move { kv.get(key, None).await }).await?.take_kvs().pop())
+/// Returns whether `slot` has a record that still counts. Discards one that has expired, or its lease would stay.
+async fn has_run(records: &JobRecords, slot: &str) -> Result<bool> {
+    let Some(record) = records.record(slot).await? else { return Ok(false) };
+    if !has_expired(&record, records.now()) {
+        return Ok(true);
     }
+    records.discard(&record).await?;
+    Ok(false)
 }
 
 /// Returns whether `T` is a `Result`. Generic code can tell that only by the name, which is good enough for a warning.

@@ -4,10 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::client::requests::Requests;
+use crate::clock::wall_time;
 use crate::election::{Leader, Observations};
 use crate::error::{Error, Result, code};
 use crate::group::MemberInfo;
 use crate::name::{Name, check_namespace};
+use crate::once::{JobStatus, read_status};
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
 use etcd_client::Client;
@@ -154,6 +156,21 @@ impl Viewer {
             .iter()
             .filter_map(MemberInfo::of)
             .collect())
+    }
+
+    /// Returns what became of the [job](crate::Once) `name`, also while nobody runs it. Needs to read `~session/job/NAME`.
+    ///
+    /// `None` means that no replica has reported on the job, or not for [a long time](crate::Once::keep).
+    ///
+    /// # Errors
+    ///
+    /// As [`leader`](Self::leader).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn job(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
+        read_status(&self.requests, &self.name(name)?, wall_time()).await
     }
 
     fn name(&self, name: impl AsRef<str>) -> Result<Name> {

@@ -31,7 +31,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Decisions without I/O: no client, no runtime, no clock of their own.
-const PURE: [&str; 5] = ["once::times", "partitions::assignment", "engine", "session::lease::times", "kind"];
+const PURE: [&str; 7] =
+    ["once::date", "once::status", "once::times", "partitions::assignment", "engine", "session::lease::times", "kind"];
 const IMPURE: [&str; 4] = ["tokio", "etcd_client", "std::time::Instant", "fastrand"];
 
 /// The files of one crate: the library or the command.

@@ -5,6 +5,7 @@
 //! 2. Each try is recorded under the job's lock before its work begins. So the tries of all replicas count together,
 //!    also those that crash their process.
 
+mod claim;
 mod run;
 
 use std::fmt;
@@ -12,30 +13,26 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use tokio::task::coop::consume_budget;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::run::ScheduledSlot;
 use super::Once;
-use super::slot::{Counts, Slot, until_answered};
+use super::records::JobRecords;
+use super::slot::Slot;
 use super::times::{Times, Window, between};
-use crate::clock::{nap, wall_time};
+use crate::clock::nap;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::lock::queue_handle::ANSWER;
-use etcd_client::{GetOptions, Txn, TxnOp};
-
-/// Where the records of tries lie, beside the queue.
-const ROOM: &str = "try";
-
-/// The seconds before each try of a slot.
-const PAUSES: [u64; 5] = [0, 1, 4, 16, 64];
 
 /// How long a slot is remembered by default once the next one is due: by so much a replica's clock may be behind.
 const KEEP: Duration = Duration::from_secs(60 * 60);
 
 /// How long after the next slot is due a slot may still begin, if its requests to etcd take that long.
 const LATE: Duration = Duration::from_secs(60);
+
+/// How long after its time a slot is reported as missed. So a short period gives one warning in this time at most.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 impl Once {
     /// Runs `work` in one replica for each `period`, until `shutdown` is cancelled. The work gets the time at which it
@@ -169,18 +166,18 @@ pub struct Schedule<'a> {
     times: Times<'a>,
     /// The last slot that was found done, or without tries left.
     settled: Option<Window>,
-    clock: fn() -> SystemTime,
 }
 
 impl<'a> Schedule<'a> {
     fn new(job: &Once, times: Times<'a>) -> Result<Self> {
         job.mutex.check()?;
-        Ok(Self { job: job.clone(), times, settled: None, clock: wall_time })
+        Ok(Self { job: job.clone(), times, settled: None })
     }
 
     /// Waits until this replica is to run a slot. Returns it with the time at which it is due, or `None` after the last.
     ///
-    /// Call [`Slot::done`] if the work succeeds. If you drop the slot, it is [tried again](crate::guide::jobs).
+    /// Call [`Slot::done`] if the work succeeds. If you call [`Slot::fail`] or drop the slot, it is
+    /// [tried again](crate::guide::jobs).
     ///
     /// # Examples
     ///
@@ -191,7 +188,7 @@ impl<'a> Schedule<'a> {
     /// while let Some((due, slot)) = schedule.next().await? {
     ///     match slot.run(report(due, slot.token())).await {
     ///         Ok(Ok(())) => slot.done().await.unwrap_or_else(|error| eprintln!("not recorded: {error}")),
-    ///         Ok(Err(error)) => eprintln!("failed: {error}"),
+    ///         Ok(Err(error)) => slot.fail(error.to_string()).await,
     ///         Err(loss) => eprintln!("interrupted: {loss}"),
     ///     }
     /// }
@@ -218,21 +215,25 @@ impl<'a> Schedule<'a> {
     async fn claim_next(&mut self) -> Result<Option<(SystemTime, Slot)>> {
         let keep = self.job.keep.unwrap_or(KEEP).max(ANSWER);
         while let Some(window) = self.wait_until_due().await? {
-            if self.job.is_known_as_done(&window.slot()).await? {
+            // This saves the wait for the lock. Without an answer, the lock waits for etcd.
+            if matches!(claim::has_run(&self.job, window).await, Ok(true)) {
                 self.settled = Some(window);
                 continue;
             }
             let Some((guard, window)) = self.lock(window).await? else { break };
             let claimed = tokio::select! {
                 biased;
-                () = over(self.clock, window, keep.min(LATE)) => {
-                    warn_of_missed(&self.job, window);
+                () = over(self.job.clock, window, keep.min(LATE)) => {
+                    claim::leave(&self.job, window).await?;
                     continue;
                 }
-                claimed = claim_try(&self.job, guard, window, keep) => claimed,
+                claimed = claim::next_try(&self.job, guard, window, keep) => claimed,
             };
             match claimed {
-                Ok(Some(slot)) => return Ok(Some((window.due, slot))),
+                Ok(Some(slot)) => {
+                    self.report_missed_during(&slot, window);
+                    return Ok(Some((window.due, slot)));
+                }
                 Ok(None) => self.settled = Some(window),
                 Err(Error::Lost(_)) => {}
                 Err(error) => return Err(error),
@@ -241,13 +242,30 @@ impl<'a> Schedule<'a> {
         Ok(None)
     }
 
+    /// Reports the slots that pass while `slot` is held, since its work may never end.
+    fn report_missed_during(&mut self, slot: &Slot, window: Window) {
+        let reporting = report_missed(slot.records.clone(), self.times.outlook(), window);
+        let ended = slot.ended();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = ended => {}
+                _ = reporting => {}
+            }
+        });
+    }
+
     /// Waits until a slot is due that is not settled. Returns `None` after the last.
     async fn wait_until_due(&mut self) -> Result<Option<Window>> {
-        while let Some(window) = self.window().await? {
+        let mut announced = None;
+        while let Some(window) = present(&mut self.times, self.job.clock).await? {
             let due = if self.settled == Some(window) { window.next } else { Some(window.due) };
             let Some(due) = due else { break };
-            let now = (self.clock)();
-            if now < due {
+            let now = (self.job.clock)();
+            if now < window.due && announced != Some(window) {
+                announced = Some(window);
+                claim::reach(&self.job.records()?, window).await;
+            } else if now < due {
                 nap(between(now, due)).await;
             } else if self.settled != Some(window) {
                 return Ok(Some(window));
@@ -264,27 +282,28 @@ impl<'a> Schedule<'a> {
             let guard = tokio::select! {
                 biased;
                 guard = &mut locking => Some(guard?),
-                () = over(self.clock, window, Duration::ZERO) => None,
+                () = over(self.job.clock, window, REPORT_DELAY) => None,
             };
-            let Some(present) = self.window().await? else { return Ok(None) };
-            if present != window {
-                warn_of_missed(&self.job, window);
+            let Some(current) = present(&mut self.times, self.job.clock).await? else { return Ok(None) };
+            if current != window {
+                claim::leave(&self.job, window).await?;
+                claim::reach(&self.job.records()?, current).await;
             }
             match guard {
-                Some(guard) => return Ok(Some((guard, present))),
-                None => window = present,
+                Some(guard) => return Ok(Some((guard, current))),
+                None => window = current,
             }
         }
     }
+}
 
-    /// Returns the first slot whose time has not passed.
-    async fn window(&mut self) -> Result<Option<Window>> {
-        let now = (self.clock)();
-        while self.times.skip_ended(now)? {
-            consume_budget().await;
-        }
-        Ok(self.times.window(now))
+/// Returns the first slot whose time has not passed.
+async fn present(times: &mut Times<'_>, clock: fn() -> SystemTime) -> Result<Option<Window>> {
+    let now = clock();
+    while times.skip_ended(now)? {
+        consume_budget().await;
     }
+    Ok(times.window(now))
 }
 
 /// Completes when the window has been over for `late`.
@@ -295,39 +314,14 @@ async fn over(clock: fn() -> SystemTime, window: Window, late: Duration) {
     }
 }
 
-fn warn_of_missed(job: &Once, window: Window) {
-    let name = job.mutex.name();
-    tracing::warn!(name, slot = window.slot(), "a slot has passed while this replica waited for the job");
-}
-
-/// Begins the next try of a slot under the job's lock. Returns `None` if the slot has run, or has no tries left. Its
-/// records are kept for `keep` after its window.
-async fn claim_try(job: &Once, guard: Guard, window: Window, keep: Duration) -> Result<Option<Slot>> {
-    if job.is_done(&guard, &window.slot()).await? {
-        return Ok(None);
+/// Reports each slot after `window` when its time is over.
+async fn report_missed(records: JobRecords, mut times: Times<'static>, mut window: Window) -> Result<()> {
+    loop {
+        over(records.clock, window, REPORT_DELAY).await;
+        let Some(current) = present(&mut times, records.clock).await? else { return Ok(()) };
+        claim::reach(&records, current).await;
+        window = current;
     }
-    let slot = job.open(guard, &window.slot(), window.length().saturating_add(keep)).await?;
-    if job.counts == Counts::FromStart {
-        return Ok(Some(slot));
-    }
-    let core = job.mutex.session().core();
-    let prefix = &format!("{}/", job.key(ROOM, slot.id())?);
-    let read = || core.read(|mut kv| async move { kv.get(&**prefix, Some(GetOptions::new().with_prefix())).await });
-    let tries = slot.run(until_answered(read)).await??.kvs().len();
-    let Some(&pause) = PAUSES.get(tries) else {
-        tracing::error!(name = slot.name(), slot = slot.id(), tries, "a slot has failed too often, and is given up");
-        return Ok(None);
-    };
-    slot.run(sleep(Duration::from_secs(pause).min(window.length() / 10))).await?;
-    slot.write(&format!("{prefix}{}", slot.token())).await?;
-    Ok(Some(slot))
-}
-
-/// Otherwise a rolling update would use up all tries of a long job. If etcd does not answer soon, the try counts.
-async fn give_try_back(job: &Once, slot: &Slot) -> Result<()> {
-    let record = format!("{}/{}", job.key(ROOM, slot.id())?, slot.token());
-    let _ = timeout(ANSWER, slot.txn(Txn::new().and_then([TxnOp::delete(record, None)]))).await;
-    Ok(())
 }
 
 impl fmt::Debug for Schedule<'_> {

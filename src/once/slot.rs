@@ -3,18 +3,21 @@
 use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 
-use crate::error::{CallError, Error, Result, is_granted_before};
+use super::records::{JobRecords, RecordValue};
+use super::status::JobTry;
+use super::times::Window;
+use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::owner::lease_of;
 use crate::retry;
-use crate::session::builder::MAX_TTL;
 use crate::session::lease::random_id;
 use crate::session::watch::list::wait_deleted;
-use etcd_client::{LeaseGrantOptions, PutOptions, Txn, TxnOp};
+use etcd_client::{PutOptions, Txn, TxnOp};
 
 /// From when on a slot is used up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +33,12 @@ pub(super) enum Counts {
 pub struct Slot {
     pub(super) guard: Guard,
     pub(super) id: String,
-    /// The key that says that the slot has run.
-    pub(super) record: String,
+    pub(super) records: JobRecords,
     pub(super) keep: Duration,
     pub(super) counts: Counts,
+    /// In a schedule.
+    pub(super) window: Option<Window>,
+    pub(super) begun: Box<JobTry>,
 }
 
 impl Slot {
@@ -58,11 +63,35 @@ impl Slot {
         self.finish().await
     }
 
+    /// Leaves the slot to others, as dropping it does, and puts `error` into the job's [status](crate::Viewer::job).
+    /// Waits a second at most for etcd.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future after its first poll, the status is written in the background.
+    pub async fn fail(self, error: impl AsRef<str>) {
+        self.report(Some(error.as_ref())).await;
+    }
+
+    /// Begins to tell the status that this try has ended.
+    pub(super) fn report(&self, error: Option<&str>) -> BoxFuture<'static, ()> {
+        let ended = self.begun.ending(self.records.now(), error);
+        let given_up = self.window.filter(|_| error.is_some() && self.counts == Counts::FromStart);
+        self.records.publish(move |status, _| {
+            status.end(&ended);
+            if let Some(window) = given_up {
+                status.give_up(window);
+            }
+            Vec::new()
+        })
+    }
+
     /// Like `done`, for a slot to which others may still have a reference.
     pub(super) async fn finish(&self) -> Result<()> {
         if self.counts == Counts::FromSuccess {
-            self.write(&self.record).await?;
+            self.write(&self.records.done_key(&self.id)?).await?;
         }
+        self.report(None).await;
         match self.guard.release().await {
             // It is recorded, and that is what counts.
             Ok(()) | Err(Error::Lost(_)) => Ok(()),
@@ -79,8 +108,8 @@ impl Slot {
         let written = self.guard.run(async {
             let mut keep = self.keep;
             loop {
-                self.grant(record.lease, keep).await?;
-                match self.put(key, record.lease).await {
+                self.records.grant(record.lease, keep).await?;
+                match self.put(key, record.lease, keep).await {
                     // The lease of the record has expired during an outage, or is too short for a slow etcd.
                     Err(error) if error.lacks_lease() => {
                         record.lease = random_id();
@@ -95,27 +124,11 @@ impl Slot {
         Ok(())
     }
 
-    async fn grant(&self, lease: i64, keep: Duration) -> Result<()> {
-        let core = self.guard.session().core();
-        let seconds = keep.as_secs().saturating_add(u64::from(keep.subsec_nanos() > 0));
-        let ttl = seconds.clamp(1, MAX_TTL).cast_signed();
-        core.retry(|| async {
-            // The id is of our own choice, so that a grant that was not heard of is not repeated.
-            let options = LeaseGrantOptions::new().with_id(lease);
-            match core.call(core.client.lease_client().grant(ttl, Some(options))).await {
-                Ok(_) => Ok(()),
-                Err(CallError::Etcd(error)) if is_granted_before(&error) => Ok(()),
-                Err(error) => Err(error),
-            }
-        })
-        .await
-    }
-
-    async fn put(&self, key: &str, lease: i64) -> Result<()> {
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |at| at.as_secs());
-        let identity = self.guard.session().identity();
-        let token = i64::from(self.guard.token());
-        let value = serde_json::json!({ "identity": identity, "token": token, "at": at }).to_string();
+    async fn put(&self, key: &str, lease: i64, keep: Duration) -> Result<()> {
+        let now = self.records.now();
+        let identity = self.guard.session().identity().to_owned();
+        let value = RecordValue { identity, token: self.token().0, at: now.unix_time(), expires: Some(now.plus(keep)) };
+        let value = serde_json::to_string(&value).expect("it is plain data");
         // Writing it twice is harmless.
         let put = || {
             let put = TxnOp::put(key, &*value, Some(PutOptions::new().with_lease(lease)));

@@ -1,5 +1,6 @@
 //! Which slot of a schedule is due. Only the clock decides, so all replicas name the same slots.
 
+use std::iter::Peekable;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::error::{Error, Result};
@@ -42,7 +43,7 @@ impl Window {
 /// The times at which a job is due.
 pub(super) enum Times<'a> {
     Every(Duration),
-    At { window: Option<Window>, later: Box<dyn Iterator<Item = SystemTime> + Send + 'a> },
+    At { window: Option<Window>, later: Peekable<Box<dyn Iterator<Item = SystemTime> + Send + 'a>> },
 }
 
 impl<'a> Times<'a> {
@@ -56,8 +57,20 @@ impl<'a> Times<'a> {
 
     pub(super) fn at(times: impl Iterator<Item = SystemTime> + Send + 'a) -> Result<Self> {
         // Earlier times have no name.
-        let mut later = Box::new(times.map(|time| time.max(UNIX_EPOCH)));
+        let later: Box<dyn Iterator<Item = _> + Send> = Box::new(times.map(|time| time.max(UNIX_EPOCH)));
+        let mut later = later.peekable();
         Ok(Self::At { window: window_from(later.next(), &mut later)?, later })
+    }
+
+    /// Returns the same times for a task of its own. Of a list, these are the present slot and the next two.
+    pub(super) fn outlook(&mut self) -> Times<'static> {
+        match self {
+            Self::Every(period) => Times::Every(*period),
+            Self::At { window, later } => {
+                let later: Box<dyn Iterator<Item = _> + Send> = Box::new(later.peek().copied().into_iter());
+                Times::At { window: *window, later: later.peekable() }
+            }
+        }
     }
 
     /// Moves on by one window if the present one has ended at `now`, and returns whether it did. A list can have millions

@@ -757,11 +757,7 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
         assert_eq!(output(at_most_once("exit 8")).await?.status.code(), Some(0));
         assert_eq!(code(world, &["once", "report", "friday"]).await?.0, Some(2));
 
-        for key in world.keys("~session/once/report/").await {
-            let found = world.client().get(key, None).await?;
-            world.client().lease_revoke(found.kvs()[0].lease()).await?;
-        }
-        Ok(())
+        crate::fleet::forget_all(world).await
     })
     .await
 }

@@ -10,6 +10,7 @@ mod etcdctl;
 mod exclusion;
 mod fencing;
 mod hanging;
+mod job_status;
 mod multi;
 mod named;
 mod names;

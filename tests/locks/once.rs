@@ -12,10 +12,10 @@ use tenure::{Error, Once};
 use tokio::task::JoinSet;
 
 /// Records go by themselves, days later. The check that nothing is left does not wait for that.
-async fn forget(world: &World, records: usize) -> TestResult {
+pub(crate) async fn forget(world: &World, records: usize) -> TestResult {
     let keys = world.keys("~session/once/").await;
     assert_eq!(keys.len(), records, "{keys:?}");
-    for key in keys {
+    for key in keys.into_iter().chain(world.keys("~session/job/").await) {
         let found = world.client().get(key, None).await?;
         let lease = found.kvs()[0].lease();
         assert_ne!(lease, 0, "it would stay for ever");
@@ -89,7 +89,8 @@ async fn a_record_that_is_dropped_half_way_leaves_no_lease() -> TestResult {
             let mut recording = ByHand::new(slot.done());
             let progress = recording.poll(polls, Drops::AtOnce).await;
             drop(recording);
-            equals("leases without a record", 1, async || world.leases().await.len() - records().await).await;
+            equals("leases of the session and the status", 2, async || world.leases().await.len() - records().await)
+                .await;
             if let Progress::Ready(recorded) = progress {
                 recorded?;
                 break;

@@ -51,6 +51,8 @@ async fn a_slot_is_remembered_until_an_hour_after_the_next() -> TestResult {
         let (_, slot) = session.once("report").claim_every(720 * HOUR)?.next().await?.ok_or("no slot")?;
         slot.done().await?;
         session.close().await?;
+        let status = world.client().get("~session/job/report", None).await?;
+        world.client().lease_revoke(status.kvs()[0].lease()).await?;
         let leases = world.leases().await;
         assert_eq!(leases.len(), 2, "of the try and of the success");
         for lease in leases {

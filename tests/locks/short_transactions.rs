@@ -59,6 +59,7 @@ async fn every_kind_of_hold_works_with_three_operations() -> TestResult {
         session.group("group").join("").await?.leave().await?;
         assert_eq!(session.once("job").run("monday", async || 7).await?, Some(7));
         assert!(session.once("job").forget("monday").await?);
+        crate::once::forget(world, 0).await?;
         let mut readers = Vec::new();
         for _ in 0..20 {
             readers.push(session.rwlock("rwlock").read().await?);

@@ -1,4 +1,4 @@
-//! Prints the crate's warnings that etcd cannot be reached, or that a slot is given up. For everything else the command
+//! Prints the crate's warnings that etcd cannot be reached, or that slots are missed or given up. For everything else the command
 //! has words of its own.
 
 use std::fmt::Debug;
@@ -15,8 +15,10 @@ use crate::output::Output;
 /// Runs `work`, and prints warnings meanwhile. The session's thread only sends them, and never waits for the output.
 pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> T {
     let (sender, mut warnings) = unbounded_channel();
-    let wanted =
-        Targets::new().with_target("tenure::reach::warnings", Level::WARN).with_target("tenure::once", Level::ERROR);
+    let wanted = Targets::new()
+        .with_target("tenure::reach::warnings", Level::WARN)
+        .with_target("tenure::once", Level::ERROR)
+        .with_target("tenure::once::publish", Level::WARN);
     tracing_subscriber::registry().with(Forward(sender)).with(wanted).init();
     tokio::pin!(work);
     loop {

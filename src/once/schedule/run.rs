@@ -9,11 +9,11 @@ use std::time::SystemTime;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{Schedule, give_try_back};
+use super::Schedule;
+use super::claim::give_try_back;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::guard::runner::{Runner, WorkEnd};
-use crate::once::Once;
 use crate::once::slot::Slot;
 
 /// One slot of a [`Schedule`], while this replica [runs](Schedule::run) it.
@@ -70,7 +70,7 @@ impl Schedule<'_> {
     /// - **If the work returns `Ok`**, `run` records the slot as done.
     /// - **If the work returns an `Err` or panics**, `run` logs that, and the slot is tried again.
     /// - **At shutdown, or if renewals fail**, [`ending`](ScheduledSlot::ending) fires. `run` drops the work after the
-    ///   [`grace`](Once::grace) period, and at the deadline at the latest. The slot is tried again, whatever the work
+    ///   [`grace`](crate::Once::grace) period, and at the deadline at the latest. The slot is tried again, whatever the work
     ///   returns from then on. A try that the shutdown has interrupted does not count.
     /// - **If the job's lock is lost**, `run` drops the work at once, and the slot is tried again.
     ///
@@ -117,7 +117,7 @@ impl Schedule<'_> {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
             let outcome = runner.run(shutdown.cancelled(), async { work(slot.clone()).await.map_err(text) }).await;
-            settle(&self.job, &slot, outcome, &shutdown).await?;
+            settle(&slot, outcome, &shutdown).await?;
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Schedule<'_> {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).grace(self.job.grace);
             let outcome = runner.run(shutdown.cancelled(), async { work(slot.due).await.map_err(text) }).await;
-            settle(&self.job, &slot, outcome, &shutdown).await?;
+            settle(&slot, outcome, &shutdown).await?;
         }
         Ok(())
     }
@@ -153,7 +153,6 @@ fn text(error: impl fmt::Display) -> String {
 
 /// Records a try that has succeeded, and logs any other.
 async fn settle(
-    job: &Once,
     scheduled: &ScheduledSlot,
     outcome: WorkEnd<Result<(), String>>,
     shutdown: &CancellationToken,
@@ -171,13 +170,14 @@ async fn settle(
                 WorkEnd::Dropped | WorkEnd::Panicked(_) => None,
             };
             tracing::info!(name = slot.name(), slot = slot.id(), error, "the shutdown has interrupted a run of a job");
-            return give_try_back(job, slot).await;
+            return give_try_back(slot).await;
         }
         WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => error,
         WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped if slot.is_valid() => "renewals were failing".to_owned(),
         WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => slot.lost().await.to_string(),
     };
     tracing::error!(name = slot.name(), slot = slot.id(), error, "a run of a job has failed");
+    slot.report(Some(&error)).await;
     Ok(())
 }
 

@@ -3,6 +3,9 @@
 use std::cell::Cell;
 use std::time::UNIX_EPOCH;
 
+use tokio::time::timeout;
+
+use super::claim::PAUSES;
 use super::*;
 use crate::testing::Etcd;
 
@@ -17,7 +20,7 @@ fn time(of_day: &str) -> SystemTime {
 }
 
 async fn replica(etcd: &Etcd, clock: fn() -> SystemTime) -> Schedule<'static> {
-    Schedule { clock, ..etcd.session(MINUTE).await.unwrap().once("report").claim_every(10 * MINUTE).unwrap() }
+    Once { clock, ..etcd.session(MINUTE).await.unwrap().once("report") }.claim_every(10 * MINUTE).unwrap()
 }
 
 async fn runs(schedule: &mut Schedule<'_>, expected: &str) {

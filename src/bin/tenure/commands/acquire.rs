@@ -259,7 +259,7 @@ async fn until_interrupted(
     let name = hold.name().to_owned();
     let (text, object) = describe(HoldEvent::Released, &hold);
     tokio::select! {
-        result = hold.release(0) => result.map_err(|error| Failure::of(&name, &error))?,
+        result = hold.release() => result.map_err(|error| Failure::of(&name, &error))?,
         // A second signal ends this at once.
         signal = signals.ending() => return Ok(Exit::by(signal)),
     }

@@ -28,15 +28,10 @@ impl Hold {
         }
     }
 
-    /// Releases it after a command that ended with this exit code, or after none.
-    pub(crate) async fn release(self, code: u8) -> Result<()> {
+    /// Releases it. For a slot, this records that it has run.
+    pub(crate) async fn release(self) -> Result<()> {
         match self {
-            Self::Slot(slot) if code == 0 => slot.done().await,
-            // The command has failed. The next one who asks runs the slot again.
-            Self::Slot(slot) => {
-                drop(slot);
-                Ok(())
-            }
+            Self::Slot(slot) => slot.done().await,
             Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(term) => term.resign().await,
             Self::Number(number) => number.unlock().await,

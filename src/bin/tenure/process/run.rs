@@ -45,7 +45,14 @@ pub(crate) async fn command(
         output.note(format_args!("{}: the command was told to end, so its run does not count as done", hold.name()));
         exit = signals.told_to_end().map_or(Exit::Code(LOST), Exit::by);
     }
-    release(hold, exit, signals, output).await
+    match hold {
+        Hold::Slot(slot) if exit != Exit::SUCCESS => {
+            let told = if ended.was_told_to_end { "the command was told to end: " } else { "" };
+            slot.fail(format!("{told}exit code {}", exit.code())).await;
+            Ok(exit)
+        }
+        hold => release(hold, exit, signals, output).await,
+    }
 }
 
 /// Releases the hold after a command that has ended as `exit` says. Returns how this process ends.
@@ -54,7 +61,7 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
     let records = matches!(hold, Hold::Slot(_));
     let (why, exit) = tokio::select! {
         biased;
-        released = hold.release(exit.code()) => match released {
+        released = hold.release() => match released {
             Ok(()) => return Ok(exit),
             // etcd says that the hold had ended. Somebody else may have worked beside the command.
             Err(error @ Error::Lost(Loss::Deleted | Loss::Revoked | Loss::Rewound)) => {

@@ -1,0 +1,148 @@
+//! Changes the status of a job in etcd, and logs the slots that will not run.
+//!
+//! 1. A change is a compare-and-swap, so replicas that do not hold the job's lock can make one, too.
+//! 2. The job never depends on a change: it waits a second at most, and goes on after any error.
+//! 3. A task makes the change. So a caller that is dropped leaves no lease without a key.
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::date::Date;
+use super::records::{JobRecords, status_key, status_of, stored_status};
+use super::status::{JobStatus, Lapse};
+use crate::error::{Error, Result};
+use crate::lock::queue_handle::ANSWER;
+use crate::owner::lease_of;
+use crate::session::lease::random_id;
+use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
+
+/// A new lease of the status lives longer than it has to, by one part in so many. Until that part has passed, changes
+/// keep the lease. Each new lease is also the occasion to sweep the job's records.
+const SPARE: u32 = 8;
+
+/// A change of a status at a time. It may be called several times.
+pub(super) trait StatusChange: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static {}
+
+impl<F: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static> StatusChange for F {}
+
+impl JobRecords {
+    /// Begins to change the status, as far as etcd allows. The future waits a second at most, and may be dropped.
+    pub(super) fn publish(&self, change: impl StatusChange) -> BoxFuture<'static, ()> {
+        timeout(ANSWER, self.change_status(change)).map(drop).boxed()
+    }
+
+    /// Begins to change the status. The future tells whether that has failed.
+    pub(super) fn change_status<F: StatusChange>(&self, change: F) -> impl Future<Output = Result<()>> + use<F> {
+        let (tell, told) = oneshot::channel();
+        let mut swap = StatusSwap {
+            records: self.clone(),
+            now: self.now(),
+            lapses: Vec::new(),
+            unused: Vec::new(),
+            is_renewed: false,
+        };
+        self.core.spawn(async move {
+            let swapped = timeout(swap.records.core.call_limit, swap.run(&change)).await.unwrap_or(Err(Error::Unknown));
+            swap.log(&swapped);
+            swap.revoke_unused().await;
+            let _ = tell.send(swapped);
+            if swap.is_renewed {
+                swap.sweep().await;
+            }
+        });
+        told.map(|swapped| swapped.unwrap_or(Err(Error::Closed)))
+    }
+}
+
+/// One change, and what remains to do after it.
+struct StatusSwap {
+    records: JobRecords,
+    now: Date,
+    /// What the change has found, unless another replica's change came first.
+    lapses: Vec<Lapse>,
+    /// Leases that surely have no key.
+    unused: Vec<i64>,
+    /// The status has got a new lease.
+    is_renewed: bool,
+}
+
+impl StatusSwap {
+    async fn run(&mut self, change: &dyn StatusChange) -> Result<()> {
+        loop {
+            let stored = stored_status(&self.records.core, &self.records.name).await?;
+            let before = status_of(stored.as_ref(), self.now.into()).unwrap_or(JobStatus::EMPTY);
+            let mut status = before.clone();
+            self.lapses = change(&mut status, self.now);
+            if status == before || self.replace(stored.as_ref(), status).await? {
+                return Ok(());
+            }
+            self.lapses.clear();
+        }
+    }
+
+    /// Writes `status`, and returns false if the key is not as it was `stored` any more.
+    async fn replace(&mut self, stored: Option<&KeyValue>, mut status: JobStatus) -> Result<bool> {
+        let needed = status.next().map_or(self.now, Date::from).max(self.now).plus(self.records.keep_status);
+        let old_lease = stored.map(lease_of);
+        let kept_lease = old_lease.filter(|_| status.expires >= needed);
+        let lease = kept_lease.unwrap_or_else(random_id);
+        if kept_lease.is_none() {
+            status.expires = needed.plus(needed.since(self.now) / SPARE);
+            self.unused.push(lease);
+            self.records.grant(lease, status.expires.since(self.now)).await?;
+            self.unused.pop();
+        }
+        let key = status_key(&self.records.name);
+        let value = serde_json::to_string(&status).expect("it is plain data");
+        let unchanged = Compare::mod_revision(&*key, CompareOp::Equal, stored.map_or(0, KeyValue::mod_revision));
+        let put = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
+        let written = self.records.core.write_once(&Txn::new().when([unchanged]).and_then([put])).await;
+        let is_written = written.map(|reply| reply.succeeded());
+        match is_written {
+            _ if kept_lease.is_some() => {}
+            Ok(true) => {
+                self.unused.extend(old_lease);
+                self.is_renewed = true;
+            }
+            Err(Error::Unknown) => {}
+            Ok(false) | Err(_) => self.unused.push(lease),
+        }
+        is_written
+    }
+
+    fn log(&self, swapped: &Result<()>) {
+        let name = self.records.name.as_str();
+        for lapse in &self.lapses {
+            match lapse {
+                Lapse::Missed { from, before } => tracing::warn!(
+                    name,
+                    %from,
+                    %before,
+                    "slots of a job were missed: a run took too long, or no replica could begin them"
+                ),
+                Lapse::Unfinished(slot) => {
+                    tracing::warn!(name, %slot, "a slot has not succeeded before the next one, and is given up");
+                }
+            }
+        }
+        if let Err(error) = swapped {
+            tracing::debug!(name, %error, "could not write the status of a job");
+        }
+    }
+
+    async fn revoke_unused(&self) {
+        for lease in &self.unused {
+            self.records.revoke(*lease).await;
+        }
+    }
+
+    /// After an error, the next sweep finds what is left.
+    async fn sweep(&self) {
+        tokio::select! {
+            () = self.records.core.closing() => {}
+            _ = self.records.sweep(self.now) => {}
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Finds out what became of the slot of a window, and begins its next try.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::error::{Error, Result};
+use crate::guard::Guard;
+use crate::lock::queue_handle::ANSWER;
+use crate::once::Once;
+use crate::once::date::Date;
+use crate::once::records::{JobRecords, RecordValue, read_status};
+use crate::once::slot::{Counts, Slot, until_answered};
+use crate::once::status::JobTry;
+use crate::once::times::Window;
+use crate::token::FencingToken;
+
+/// The seconds before each try of a slot.
+pub(super) const PAUSES: [u64; 5] = [0, 1, 4, 16, 64];
+
+/// Returns whether the slot of `window` has run, and tells the status: an older replica may have run it.
+///
+/// It has also run if a later slot within the window has. The job then had a shorter period, and shorter records.
+pub(super) async fn has_run(job: &Once, window: Window) -> Result<bool> {
+    let records = job.records()?;
+    let from = Date::from(window.due);
+    let before = window.next.map_or(from.plus(Duration::from_nanos(1)), Date::from);
+    let mut success = None;
+    if let Some((due, record)) = records.newest_between(from, before).await? {
+        // Other records say only that the work has begun.
+        success =
+            RecordValue::of(&record).filter(|_| job.counts == Counts::FromSuccess).map(|value| try_of(due, &value));
+    } else {
+        let status = read_status(&records.core, &records.name, records.now().into()).await?;
+        let done = status.and_then(|status| Date::of_slot(status.done()?));
+        if !done.is_some_and(|done| (from..before).contains(&done)) {
+            return Ok(false);
+        }
+    }
+    records
+        .publish(move |status, now| {
+            if let Some(success) = &success {
+                status.end(success);
+            }
+            status.pass(window, now)
+        })
+        .await;
+    Ok(true)
+}
+
+/// Returns the try that has written a record. The record does not say when it began.
+fn try_of(due: Date, record: &RecordValue) -> JobTry {
+    let at = Date::EARLIEST.plus(Duration::from_secs(record.at));
+    JobTry::new(&due.to_string(), &record.identity, FencingToken(record.token), at).ending(at, None)
+}
+
+/// Tells the status that the time of `window` has ended while this replica waited for the lock.
+pub(super) async fn leave(job: &Once, window: Window) -> Result<()> {
+    let records = job.records()?;
+    if matches!(has_run(job, window).await, Ok(true)) {
+        return Ok(());
+    }
+    // Older replicas record their tries, too.
+    match records.tries(&window.slot()).await {
+        Ok(tries) if !tries.is_empty() => records.publish(move |status, now| status.pass(window, now)).await,
+        _ => reach(&records, window).await,
+    }
+    Ok(())
+}
+
+/// Tells the status that the time of all slots before `window` is over.
+pub(super) async fn reach(records: &JobRecords, window: Window) {
+    records.publish(move |status, now| status.reach(window, now)).await;
+}
+
+/// Begins the next try of a slot under the job's lock. Returns `None` if the slot has run, or has no tries left. Its
+/// records are kept for `keep` after its window.
+pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Duration) -> Result<Option<Slot>> {
+    if guard.run(until_answered(|| has_run(job, window))).await?? {
+        return Ok(None);
+    }
+    let records = job.records()?;
+    let id = window.slot();
+    let keep = window.length().saturating_add(keep);
+    if job.counts == Counts::FromStart {
+        return job.open(guard, &id, keep, Some(window)).await.map(Some);
+    }
+    let tries = guard.run(until_answered(|| records.tries(&id))).await??.len();
+    let Some(&pause) = PAUSES.get(tries) else {
+        tracing::error!(name = guard.name(), slot = id, tries, "a slot has failed too often, and is given up");
+        records
+            .publish(move |status, now| {
+                status.give_up(window);
+                status.pass(window, now)
+            })
+            .await;
+        return Ok(None);
+    };
+    guard.run(sleep(Duration::from_secs(pause).min(window.length() / 10))).await?;
+    let slot = job.open(guard, &id, keep, Some(window)).await?;
+    slot.write(&try_key(&slot)?).await?;
+    Ok(Some(slot))
+}
+
+/// Otherwise a rolling update would use up all tries of a long job. If etcd does not answer soon, the try counts.
+pub(super) async fn give_try_back(slot: &Slot) -> Result<()> {
+    let key = try_key(slot)?;
+    let giving_back = async {
+        for record in slot.records.tries(slot.id()).await? {
+            if record.key() == key.as_bytes() {
+                slot.records.discard(&record).await?;
+            }
+        }
+        Ok::<_, Error>(())
+    };
+    let _ = tokio::join!(timeout(ANSWER, giving_back), slot.report(Some("the shutdown has interrupted it")));
+    Ok(())
+}
+
+fn try_key(slot: &Slot) -> Result<String> {
+    Ok(format!("{}{}", slot.records.tries_prefix(slot.id())?, slot.token()))
+}

@@ -1,0 +1,233 @@
+//! What became of a job. Plain data: what has happened and the time are arguments.
+//!
+//! 1. `next` is the first slot that nobody has begun, and that nobody has reported as missed. The replica that moves it
+//!    past a slot which was not begun reports that slot. So one replica does.
+//! 2. Any change may be lost, or be applied twice, and older replicas make none.
+
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+use super::date::Date;
+use super::times::Window;
+use crate::token::FencingToken;
+
+/// How many bytes of a slot's name or of an error are kept.
+const MAX_TEXT: usize = 500;
+
+/// What became of a [job](crate::Once). [`Viewer::job`](crate::Viewer::job) returns it.
+///
+/// This is a report for people and dashboards. Replicas write it as far as etcd lets them, so it can be behind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobStatus {
+    done: Option<String>,
+    succeeded: Option<Date>,
+    last_try: Option<JobTry>,
+    given_up: Option<Date>,
+    next: Option<Date>,
+    pub(super) expires: Date,
+}
+
+/// One try of a slot. See [`JobStatus::last_try`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobTry {
+    slot: String,
+    identity: String,
+    token: i64,
+    started: Date,
+    ended: Option<Date>,
+    error: Option<String>,
+}
+
+/// Slots that will not run, and of which no replica has told yet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Lapse {
+    /// Nobody has begun the slots from the first date up to the second one, which is not among them.
+    Missed { from: Date, before: Date },
+    /// This slot had tries left when its time was over.
+    Unfinished(Date),
+}
+
+impl JobStatus {
+    /// Returns the newest slot that was done.
+    #[must_use]
+    pub fn done(&self) -> Option<&str> {
+        self.done.as_deref()
+    }
+
+    /// Returns when a run has last succeeded.
+    #[must_use]
+    pub fn succeeded(&self) -> Option<SystemTime> {
+        self.succeeded.map(Into::into)
+    }
+
+    /// Returns the try that began last.
+    #[must_use]
+    pub fn last_try(&self) -> Option<&JobTry> {
+        self.last_try.as_ref()
+    }
+
+    /// Returns the newest slot of a schedule that was missed, or that had no tries left. It stays when later slots succeed.
+    #[must_use]
+    pub fn given_up(&self) -> Option<SystemTime> {
+        self.given_up.map(Into::into)
+    }
+
+    /// Returns when the next slot of a schedule is due. If that time has passed, no replica has begun the slot.
+    #[must_use]
+    pub fn next(&self) -> Option<SystemTime> {
+        self.next.map(Into::into)
+    }
+
+    /// Reads the value of the key. Only for the command: this is no part of the interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn parse(value: &[u8]) -> Option<Self> {
+        serde_json::from_slice(value).ok()
+    }
+
+    /// Returns whether the key has outlived its time. Only for the command: this is no part of the interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_expired(&self, now: SystemTime) -> bool {
+        self.expires <= now.into()
+    }
+
+    pub(super) const EMPTY: Self =
+        Self { done: None, succeeded: None, last_try: None, given_up: None, next: None, expires: Date::EARLIEST };
+
+    /// The time of all slots before `window` is over.
+    pub(super) fn reach(&mut self, window: Window, now: Date) -> Vec<Lapse> {
+        let due = Date::from(window.due);
+        let missed = self.next.filter(|next| *next < due && *next <= now);
+        self.next = self.next.max(Some(due));
+        self.given_up = self.given_up.max(missed);
+        missed.map(|from| Lapse::Missed { from, before: due }).into_iter().collect()
+    }
+
+    /// Some replica has begun the slot of `window`.
+    pub(super) fn pass(&mut self, window: Window, now: Date) -> Vec<Lapse> {
+        let lapses = self.reach(window, now);
+        if self.next < window.next.map(Date::from) || self.next == Some(window.due.into()) {
+            self.next = window.next.map(Date::from);
+        }
+        lapses
+    }
+
+    /// A try begins under the job's lock. `window` is that of its slot, in a schedule.
+    pub(super) fn begin(&mut self, new: &JobTry, window: Option<Window>) -> Vec<Lapse> {
+        let now = new.started;
+        let mut lapses = Vec::new();
+        if let Some(window) = window {
+            lapses.extend(self.give_up_last_try(window));
+            lapses.extend(self.pass(window, now));
+            if self.next > Some(now) {
+                // The period may have become shorter.
+                self.next = window.next.map(Date::from);
+            }
+        } else {
+            // A run by hand leaves the schedule alone. If that is overdue, the job may not have one any more.
+            self.next = self.next.filter(|next| *next > now);
+        }
+        if self.last_try.as_ref().is_none_or(|last| last.token != new.token) {
+            self.last_try = Some(new.clone());
+        }
+        lapses
+    }
+
+    fn give_up_last_try(&mut self, window: Window) -> Option<Lapse> {
+        let last = self.last_try.as_ref().filter(|last| !last.has_succeeded())?;
+        let due = Date::of_slot(&last.slot).filter(|due| *due < window.due.into() && Some(*due) > self.given_up)?;
+        self.given_up = Some(due);
+        Some(Lapse::Unfinished(due))
+    }
+
+    /// A try has ended.
+    pub(super) fn end(&mut self, ended: &JobTry) {
+        let is_news = |last: &JobTry| last.token < ended.token || last.token == ended.token && last.ended.is_none();
+        if self.last_try.as_ref().is_some_and(|last| !is_news(last)) {
+            return;
+        }
+        self.last_try = Some(ended.clone());
+        if !ended.has_succeeded() {
+            return;
+        }
+        self.succeeded = ended.ended;
+        let due = Date::of_slot(&ended.slot);
+        self.given_up = self.given_up.filter(|given_up| Some(*given_up) != due);
+        // A slot in the future was done by a replica whose clock was wrong.
+        let newest = self.done.as_deref().and_then(Date::of_slot).filter(|done| Some(*done) <= ended.ended);
+        if due.is_none() || due >= newest {
+            self.done = Some(ended.slot.clone());
+        }
+    }
+
+    /// The slot of `window` has no tries left.
+    pub(super) fn give_up(&mut self, window: Window) {
+        self.given_up = self.given_up.max(Some(window.due.into()));
+    }
+
+    pub(super) fn forget(&mut self, slot: &str) {
+        self.done = self.done.take().filter(|done| *done != bounded(slot));
+        self.given_up = self.given_up.filter(|given_up| Some(*given_up) != Date::of_slot(slot));
+    }
+}
+
+impl JobTry {
+    /// Returns the slot: at most its first 500 bytes.
+    #[must_use]
+    pub fn slot(&self) -> &str {
+        &self.slot
+    }
+
+    /// Returns the [identity](crate::SessionBuilder::identity) of the replica.
+    #[must_use]
+    pub fn identity(&self) -> &str {
+        &self.identity
+    }
+
+    /// Returns the token with which the replica held the job's lock.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        FencingToken(self.token)
+    }
+
+    /// Returns when the try began, by the clock of its replica.
+    #[must_use]
+    pub fn started(&self) -> SystemTime {
+        self.started.into()
+    }
+
+    /// Returns when the try ended. `None` means that it runs, if its [`token`](Self::token) still
+    /// [holds](crate::Viewer::holders) the job's lock. Otherwise its replica has crashed, lost the lock, or dropped the slot.
+    #[must_use]
+    pub fn ended(&self) -> Option<SystemTime> {
+        self.ended.map(Into::into)
+    }
+
+    /// Returns why the try has failed: at most the first 500 bytes. A try that has ended without an error has succeeded.
+    ///
+    /// The work has chosen this text. Escape it before you show it in a terminal or on a page.
+    #[must_use]
+    pub fn error(&self) -> Option<&str> {
+        self.error.as_deref()
+    }
+
+    pub(super) fn new(slot: &str, identity: &str, token: FencingToken, started: Date) -> Self {
+        Self { slot: bounded(slot), identity: identity.to_owned(), token: token.0, started, ended: None, error: None }
+    }
+
+    /// Returns the same try after its end.
+    pub(super) fn ending(&self, ended: Date, error: Option<&str>) -> Self {
+        Self { ended: Some(ended), error: error.map(bounded), ..self.clone() }
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.ended.is_some() && self.error.is_none()
+    }
+}
+
+fn bounded(text: &str) -> String {
+    let end = (0..=MAX_TEXT).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
+    text[..end].to_owned()
+}

@@ -1,0 +1,363 @@
+//! What became of a job: its status, the slots that it missed, and the end of its records.
+
+use std::cell::RefCell;
+use std::future::pending;
+use std::time::{Duration, SystemTime};
+
+use crate::common::{TestResult, World, equals, on_etcd, soon};
+use crate::once::logged;
+use futures_util::future::try_join_all;
+use tenure::etcd_client::{Client, GetOptions, PutOptions};
+use tenure::testing::FakeEtcd;
+use tenure::{Error, JobStatus, Once, Session, Viewer};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+fn time(of_day: &str) -> SystemTime {
+    humantime::parse_rfc3339(&format!("2021-11-27T{of_day}:00Z")).expect("it is a time")
+}
+
+fn etcd_at(of_day: &str) -> FakeEtcd {
+    let etcd = FakeEtcd::new();
+    etcd.latency(Duration::from_millis(1));
+    etcd.set_date(time(of_day));
+    etcd
+}
+
+async fn report(etcd: &FakeEtcd) -> tenure::Result<Once> {
+    Ok(etcd.session(DAY).await?.once("report"))
+}
+
+async fn status(client: Client) -> TestResult<JobStatus> {
+    Ok(Viewer::new(client).job("report").await?.ok_or("it has no status")?)
+}
+
+/// Runs `replicas` of a job for so long. Returns the slots that they began, and their warnings of missed slots.
+async fn run_for(
+    etcd: &FakeEtcd,
+    replicas: usize,
+    period: Duration,
+    length: Duration,
+    work: impl AsyncFn(SystemTime),
+) -> TestResult<(Vec<SystemTime>, Vec<String>)> {
+    let begun = RefCell::new(Vec::new());
+    let shutdown = CancellationToken::new();
+    let replica = async |_| {
+        let work = async |due| {
+            begun.borrow_mut().push(due);
+            work(due).await;
+            Ok::<_, Error>(())
+        };
+        report(etcd).await?.every(period, shutdown.clone(), work).await
+    };
+    let ending = async {
+        sleep(length).await;
+        shutdown.cancel();
+        Ok(())
+    };
+    let log = logged(async { tokio::try_join!(try_join_all((0..replicas).map(replica)), ending) }).await?;
+    Ok((begun.take(), missed_in(&log)))
+}
+
+/// Returns each warning, as `04:00-05:00` if it names missed slots.
+fn missed_in(log: &str) -> Vec<String> {
+    let of_day = |line: &str, field: &str| Some(line.split_once(&format!("{field}=2021-11-27T"))?.1[..5].to_owned());
+    let short = |line: &str| Some(format!("{}-{}", of_day(line, "from")?, of_day(line, "before")?));
+    log.lines().filter(|line| line.contains("WARN")).map(|line| short(line).unwrap_or(line.to_owned())).collect()
+}
+
+async fn revoke_all(world: &World) -> TestResult {
+    for lease in world.leases().await {
+        let _ = world.client().lease_revoke(lease).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_status_tells_who_has_tried_what_and_how_that_ended() -> TestResult {
+    on_etcd(async |world: &World| {
+        assert_eq!(Viewer::new(world.client()).job("report").await?, None);
+        let session = Session::builder(world.client()).identity("one").open().await?;
+        let due = SystemTime::now() - HOUR;
+        let mut schedule = session.once("report").claim_at([due, due + DAY])?;
+        let (_, slot) = schedule.next().await?.ok_or("no slot")?;
+        let id = slot.id().to_owned();
+        let token = slot.token();
+        let last_try = async || {
+            let last = status(world.client()).await.ok()?.last_try()?.clone();
+            Some((last.token() == token, last.ended().is_some(), last.error().map(str::len)))
+        };
+        equals("it runs", Some((true, false, None)), last_try).await;
+
+        slot.fail("€".repeat(100_000)).await;
+        equals("it has failed, with whole letters", Some((true, true, Some(498))), last_try).await;
+        let failed = status(world.client()).await?;
+        assert_eq!((failed.done(), failed.succeeded(), failed.next()), (None, None, Some(due + DAY)));
+
+        schedule.next().await?.ok_or("no slot")?.1.done().await?;
+        equals("another try has succeeded", Some((false, true, None)), last_try).await;
+        session.close().await?;
+        let done = status(world.client()).await?;
+        let last = done.last_try().ok_or("no try")?;
+        assert_eq!((done.done(), last.slot(), last.identity()), (Some(&*id), &*id, "one"));
+        assert!(done.succeeded() == last.ended() && Some(last.started()) < last.ended() && done.given_up().is_none());
+        assert_eq!(world.keys("report").await, [""; 0], "it is in no queue");
+        revoke_all(world).await
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_without_tries_left_is_given_up_with_its_error() -> TestResult {
+    let etcd = etcd_at("03:00");
+    report(&etcd).await?.at([time("03:00")], CancellationToken::new(), async |_| Err("the disk is full")).await?;
+    let failed = status(etcd.client().await?).await?;
+    assert_eq!((failed.given_up(), failed.next()), (Some(time("03:00")), None));
+    assert_eq!(failed.last_try().and_then(|last| last.error()), Some("the disk is full"));
+
+    let only_try = report(&etcd).await?.at_most_once();
+    only_try.at([time("03:10")], CancellationToken::new(), async |_| Err("no paper")).await?;
+    assert_eq!(status(etcd.client().await?).await?.given_up(), Some(time("03:10")));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_slot_that_a_long_run_misses_is_named_once() -> TestResult {
+    for replicas in [1, 3] {
+        let etcd = etcd_at("03:00");
+        let work = async |due| sleep(if due == time("03:00") { 3 * HOUR + 10 * MINUTE } else { SECOND }).await;
+        let (begun, warnings) = run_for(&etcd, replicas, HOUR, 4 * HOUR + MINUTE, work).await?;
+        assert_eq!(begun, ["03:00", "06:00", "07:00"].map(time));
+        assert_eq!(warnings, ["04:00-05:00", "05:00-06:00"]);
+        assert_eq!(status(etcd.client().await?).await?.given_up(), Some(time("05:00")));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_delays_the_next_slot_misses_none() -> TestResult {
+    let work = async |due| sleep(if due == time("03:00") { 90 * MINUTE } else { SECOND }).await;
+    let (begun, warnings) = run_for(&etcd_at("03:00"), 3, HOUR, 2 * HOUR + MINUTE, work).await?;
+    assert_eq!((begun.len(), warnings), (3, vec![]));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_hangs_is_reported_while_it_hangs() -> TestResult {
+    let etcd = etcd_at("03:00");
+    let times = (0..).map(|hours| time("03:00") + hours * HOUR);
+    let hanging =
+        report(&etcd).await?.at(times, CancellationToken::new(), async |_| pending::<Result<(), Error>>().await);
+    let log = logged(async { Ok(timeout(2 * HOUR + MINUTE, hanging).await.is_ok()) }).await?;
+    assert_eq!(missed_in(&log), ["04:00-05:00"]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn slots_that_pass_while_no_replica_can_run_them_are_named() -> TestResult {
+    let etcd = etcd_at("03:00");
+    run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?;
+    sleep(4 * HOUR).await;
+    assert_eq!(run_for(&etcd, 3, HOUR, MINUTE, async |_| {}).await?.1, ["04:00-07:00"]);
+
+    let _by_hand = etcd.session(DAY).await?.mutex("report").lock().await?;
+    assert_eq!(run_for(&etcd, 3, HOUR, 2 * HOUR, async |_| {}).await?.1, ["08:00-09:00"]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_that_was_interrupted_and_never_tried_again_is_named() -> TestResult {
+    let etcd = etcd_at("03:00");
+    run_for(&etcd, 1, HOUR, MINUTE, async |_| pending().await).await?;
+    sleep(HOUR).await;
+    let (_, warnings) = run_for(&etcd, 3, HOUR, MINUTE, async |_| {}).await?;
+    assert!(matches!(&warnings[..], [one] if one.contains("is given up") && one.contains("T03:00")), "{warnings:?}");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_longer_period_repeats_no_slot() -> TestResult {
+    // Without a status, as after older replicas; and after a break in which all records have expired.
+    for (has_status, pause) in [(true, SECOND), (false, SECOND), (true, 5 * HOUR)] {
+        let etcd = etcd_at("00:00");
+        assert_eq!(run_for(&etcd, 1, HOUR, 4 * HOUR + MINUTE, async |_| {}).await?.0.len(), 5);
+        if !has_status {
+            assert!(etcd.delete("~session/job/report"));
+        }
+        sleep(pause).await;
+        let daily = run_for(&etcd, 2, DAY, DAY, async |_| {}).await?;
+        assert_eq!(daily, (vec![time("00:00") + DAY], vec![]));
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shorter_period_is_due_sooner() -> TestResult {
+    let etcd = etcd_at("05:30");
+    run_for(&etcd, 1, DAY, MINUTE, async |_| {}).await?;
+    assert_eq!(run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?, (vec![time("05:00")], vec![]));
+    assert_eq!(status(etcd.client().await?).await?.next(), Some(time("06:00")));
+    Ok(())
+}
+
+/// Each restart of etcd renews every lease.
+#[tokio::test(start_paused = true)]
+async fn records_end_although_etcd_restarts_more_often_than_they_are_kept() -> TestResult {
+    let etcd = etcd_at("00:00");
+    let job = report(&etcd).await?;
+    for day in 0..30 {
+        assert_eq!(job.run(format!("day {day}"), async || ()).await?, Some(()));
+        sleep(DAY).await;
+        etcd.restart();
+    }
+    let leases = etcd.client().await?.leases().await?.leases().len();
+    assert!(leases <= 10, "{leases} leases for a week's records, the status and the session");
+    assert_eq!(job.run("day 24", async || ()).await?, None);
+    assert_eq!(job.run("day 23", async || ()).await?, Some(()));
+
+    for _ in 0..9 {
+        sleep(DAY).await;
+        etcd.restart();
+    }
+    assert_eq!(Viewer::new(etcd.client().await?).job("report").await?, None);
+    sleep(9 * DAY).await;
+    assert_eq!(etcd.client().await?.leases().await?.leases().len(), 1, "an abandoned job leaves nothing");
+    Ok(())
+}
+
+/// The test moves the record to a long lease, as if new leaders of etcd had renewed its own.
+#[tokio::test]
+async fn a_record_whose_lease_lives_on_is_deleted() -> TestResult {
+    on_etcd(async |world: &World| {
+        let job = world.session().await?.once("report").keep(SECOND);
+        job.run("first", async || ()).await?;
+        let record = world.client().get("~session/once/report/first", None).await?.take_kvs().pop();
+        let lease = world.client().lease_grant(3_600, None).await?.id();
+        if let Some(record) = record {
+            world.client().put(record.key(), record.value(), Some(PutOptions::new().with_lease(lease))).await?;
+            let mut slots = 0..;
+            equals("its lease", false, async || {
+                job.run(format!("{:?}", slots.next()), async || ()).await.expect("it runs");
+                world.leases().await.contains(&lease)
+            })
+            .await;
+        }
+        revoke_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_slot_that_is_forgotten_has_all_its_tries_again() -> TestResult {
+    on_etcd(async |world: &World| {
+        let job = world.session().await?.once("report");
+        let due = SystemTime::now() - HOUR;
+        let id = humantime::format_rfc3339(due).to_string();
+        for token in 1..=5 {
+            older_record(world.client(), &format!("try/report/{id}/{token}"), token).await?;
+        }
+        older_record(world.client(), &format!("once/report/{id}"), 5).await?;
+        assert!(soon("it is done", job.claim_at([due])?.next()).await?.is_none());
+        equals("done", Some(id.clone()), async || Some(status(world.client()).await.ok()?.done()?.to_owned())).await;
+
+        assert!(job.forget(&id).await?);
+        assert_eq!(world.leases().await.len(), 2, "of the session and of the status");
+        soon("it runs", job.claim_at([due])?.next()).await?.ok_or("no slot")?.1.done().await?;
+        revoke_all(world).await
+    })
+    .await
+}
+
+/// Writes a record as replicas do that know no status.
+async fn older_record(mut client: Client, key: &str, token: i64) -> TestResult {
+    let lease = client.lease_grant(7_200, None).await?.id();
+    let value = format!(r#"{{"at":1,"identity":"older","token":{token}}}"#);
+    client.put(format!("~session/{key}"), value, Some(PutOptions::new().with_lease(lease))).await?;
+    Ok(())
+}
+
+/// Runs a slot as such a replica does. Returns whether it had not run.
+async fn older_run(session: &Session, due: SystemTime, length: Duration) -> TestResult<bool> {
+    let id = humantime::format_rfc3339(due);
+    let guard = session.mutex("report").lock().await?;
+    let token = i64::from(guard.token());
+    let client = session.client();
+    let is_open = client.clone().get(format!("~session/once/report/{id}"), None).await?.kvs().is_empty();
+    if is_open {
+        older_record(client.clone(), &format!("try/report/{id}/{token}"), token).await?;
+        sleep(length).await;
+        older_record(client.clone(), &format!("once/report/{id}"), token).await?;
+    }
+    Ok(is_open)
+}
+
+#[tokio::test]
+async fn older_and_newer_replicas_share_a_job_and_run_no_slot_twice() -> TestResult {
+    on_etcd(async |world: &World| {
+        let older = world.session().await?;
+        let newer = world.session().await?.once("report");
+        for hours in 0..12 {
+            let due = SystemTime::now() - (12 - hours) * HOUR;
+            let newer_run = async || -> TestResult<bool> {
+                let Some((_, slot)) = newer.claim_at([due])?.next().await? else { return Ok(false) };
+                slot.done().await?;
+                Ok(true)
+            };
+            let older_run = async || older_run(&older, due, Duration::ZERO).await;
+            let runs: [bool; 2] = match hours % 3 {
+                0 => [older_run().await?, newer_run().await?],
+                1 => [newer_run().await?, older_run().await?],
+                _ => tokio::try_join!(older_run(), newer_run())?.into(),
+            };
+            assert_ne!(runs[0], runs[1], "slot {hours}");
+        }
+        let records = world.client().get("~session/once/", Some(GetOptions::new().with_prefix())).await?;
+        assert_eq!(records.count(), 12, "those of older replicas stay, however old they say they are");
+        revoke_all(world).await
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_that_an_older_replica_runs_is_neither_missed_nor_overdue() -> TestResult {
+    let etcd = etcd_at("03:00");
+    let older = etcd.session(DAY).await?;
+    let newer = async {
+        sleep(MINUTE).await;
+        run_for(&etcd, 2, HOUR, 100 * MINUTE, async |_| {}).await
+    };
+    let (_, ran) = tokio::try_join!(older_run(&older, time("03:00"), 90 * MINUTE), newer)?;
+    assert_eq!(ran, (vec![time("04:00")], vec![]));
+
+    sleep(20 * MINUTE).await;
+    assert!(older_run(&older, time("05:00"), SECOND).await?);
+    assert_eq!(run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?, (vec![], vec![]));
+    let status = status(etcd.client().await?).await?;
+    assert_eq!((status.done(), status.next()), (Some("2021-11-27T05:00:00Z"), Some(time("06:00"))));
+    assert_eq!(status.last_try().map(|last| last.identity()), Some("older"));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_status_that_is_garbage_is_replaced() -> TestResult {
+    let etcd = etcd_at("03:00");
+    etcd.client().await?.put("~session/job/report", [0xff, b'{'], None).await?;
+    assert_eq!(Viewer::new(etcd.client().await?).job("report").await?, None);
+    assert_eq!(run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?.0, [time("03:00")]);
+    assert_eq!(status(etcd.client().await?).await?.next(), Some(time("04:00")));
+    Ok(())
+}
+
+/// Under a paused clock, slots soon lie in the real future unless the date is set.
+#[tokio::test(start_paused = true)]
+async fn work_that_asks_how_late_it_is_passes_under_a_paused_clock() -> TestResult {
+    let work = async |due: SystemTime| assert!(due.elapsed().is_ok());
+    let (begun, _) = run_for(&etcd_at("12:00"), 2, DAY, 3 * DAY, work).await?;
+    assert_eq!(begun, [0, 1, 2, 3].map(|days| time("00:00") + days * DAY));
+    Ok(())
+}
