@@ -42,6 +42,14 @@ groups:
         annotations:
           summary: "Somebody waits for {{ $labels.name }}{{ $labels.prefix }} for more than 10 minutes"
           description: "`tenure show NAME` prints who holds it."
+      - alert: TenureJobNotDone
+        expr: tenure_cluster_jobs_given_up + tenure_cluster_jobs_overdue + tenure_cluster_jobs_failed > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A slot of the job {{ $labels.name }}{{ $labels.prefix }} was given up, is overdue, or has failed"
+          description: "`tenure show NAME` prints the last try, its replica and its error."
       - alert: TenureNeedsAttention
         expr: tenure_cluster_findings > 0
         for: 5m

@@ -41,3 +41,26 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="TenureNoLease",alertstate="firing"})
         eval_time: 3m
         exp_samples: [{ labels: '{instance="away"}', value: 1 }]
+
+  - name: a job rings if a slot is given up, overdue or left failed, and not for a short delay
+    interval: 1m
+    input_series:
+      - { series: 'tenure_cluster_jobs_given_up{name="well"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_overdue{name="well"}', values: 0 0 0 1 0 }
+      - { series: 'tenure_cluster_jobs_failed{name="well"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_given_up{name="broken"}', values: 0 1x3 }
+      - { series: 'tenure_cluster_jobs_overdue{name="broken"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_failed{name="broken"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_given_up{name="stopped"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_overdue{name="stopped"}', values: 0 1x3 }
+      - { series: 'tenure_cluster_jobs_failed{name="stopped"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_given_up{name="cron"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_overdue{name="cron"}', values: 0x4 }
+      - { series: 'tenure_cluster_jobs_failed{name="cron"}', values: 0 1x3 }
+    promql_expr_test:
+      - expr: count by (name) (ALERTS{alertname="TenureJobNotDone",alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{name="broken"}', value: 1 }
+          - { labels: '{name="stopped"}', value: 1 }
+          - { labels: '{name="cron"}', value: 1 }

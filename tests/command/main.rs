@@ -8,6 +8,7 @@ mod cli_groups;
 mod escaping;
 mod examples;
 mod fleet;
+mod jobs;
 mod kine;
 mod operations;
 mod permissions;

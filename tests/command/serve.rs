@@ -237,6 +237,34 @@ async fn the_page_shows_who_has_which_number_and_which_priority() -> TestResult 
     browser.close().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let server = Server::start(world).await?;
+        browser.call("POST", "/window/rect", &json!({ "width": 375, "height": 700 })).await?;
+        browser.open(&format!("http://{}/?name=report", server.address)).await?;
+        let one = session(world, "one").await?;
+        let error = format!("<img src=x>{}", "x".repeat(300));
+        one.once("report").claim("monday").await?.ok_or("it has run")?.fail(&error).await;
+        let last = "return document.querySelector('#job dd:last-child')?.textContent";
+        equals("the error", json!(error), async || browser.run(last).await).await;
+        until("it is a finding", async || {
+            browser.run("return !document.querySelector('#attention').hidden").await == true
+        })
+        .await;
+        assert_eq!(
+            browser.run("return document.querySelector('#nobody').hidden && !document.images.length").await,
+            true
+        );
+        assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth").await, true);
+        one.close().await?;
+        crate::fleet::forget_all(world).await
+    })
+    .await?;
+    browser.close().await
+}
+
 /// The picture in the README shows this page: `scripts/picture` takes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> TestResult {
@@ -250,8 +278,16 @@ async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> Tes
         let import = three.mutex("jobs/import");
         world.client().put("jobs/import/by-hand", "", None).await?;
         let stuck = import.enqueue().await?;
+        let _taken = [one.numbers("ports", 2).take().await?, two.numbers("ports", 2).take().await?];
+        let day = Duration::from_secs(24 * 60 * 60);
+        let backup = one.once("nightly/backup").claim_every(day)?.next().await?;
+        backup.ok_or("no slot")?.1.done().await?;
+        let report = three.once("nightly/report").at_most_once().claim_every(day)?.next().await?;
+        report.ok_or("no slot")?.1.fail("the disk is full").await;
         let server = Server::start(world).await?;
         let mut work = JoinSet::new();
+        let ports = three.numbers("ports", 2);
+        work.spawn(async move { ports.take().await.map(drop) });
         for (session, address) in [(&one, "10.0.0.7:8080"), (&two, "10.0.0.8:8080")] {
             let idle = async |partition: Arc<Partition>| partition.ending().cancelled().await;
             work.spawn(session.partitions("indexer", 8).run(address, CancellationToken::new(), idle));
@@ -264,11 +300,12 @@ async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> Tes
         }
         browser.open(&format!("http://{}/", server.address)).await?;
         let kinds = "return [...document.querySelectorAll('#overview tbody tr')].map(row => row.cells[1].textContent)";
-        let expected = json!(["read", "semaphore", "group", "partitions", "mutex", "mutex", "election"]);
+        let expected =
+            json!(["read", "semaphore", "group", "partitions", "mutex", "mutex", "job", "job", "pool", "election"]);
         equals("the kinds", expected, async || browser.run(kinds).await).await;
         let leases =
             "return [...document.querySelectorAll('#overview tbody tr')].map(row => row.cells[4].textContent !== '')";
-        let expected = json!([true, true, true, true, false, true, true]);
+        let expected = json!([true, true, true, true, false, true, false, false, true, true]);
         equals("the leases", expected, async || browser.run(leases).await).await;
         let rate = "return document.querySelector('#overview tbody tr:nth-child(6)').cells[6].textContent";
         let counts = async || browser.run(rate).await.as_str().is_some_and(|rate| rate.ends_with("/s"));
@@ -276,6 +313,7 @@ async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> Tes
         let attention = browser.run("return document.querySelector('#attention li').textContent").await;
         assert!(attention.as_str().is_some_and(|text| text.starts_with("jobs/import: the key")), "{attention}");
         if let Some(file) = std::env::var_os("TENURE_PAGE") {
+            browser.call("POST", "/window/rect", &json!({ "width": 1200, "height": 820 })).await?;
             // As text, which `base64 --decode` makes a PNG of.
             let picture = browser.call("GET", "/screenshot", &json!({})).await?;
             std::fs::write(file, picture.as_str().ok_or("it is text")?)?;
@@ -287,7 +325,7 @@ async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> Tes
         for session in [one, two, three] {
             session.close().await?;
         }
-        Ok(())
+        crate::fleet::forget_all(world).await
     })
     .await?;
     browser.close().await

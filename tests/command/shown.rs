@@ -44,13 +44,13 @@ async fn show_ignores_a_slash_at_the_end_unless_a_name_has_it() -> TestResult {
 }
 
 /// Starts `tenure serve`, and returns it with its address.
-async fn serve(world: &World, flags: &[&str]) -> TestResult<(Running, String)> {
+pub(crate) async fn serve(world: &World, flags: &[&str]) -> TestResult<(Running, String)> {
     let mut server = Running::start(tenure(world, &[&["serve", "--listen=127.0.0.1:0"], flags].concat()))?;
     let address = server.line().await?.trim_start_matches("http://").trim_end_matches('/').to_owned();
     Ok((server, address))
 }
 
-async fn is_served(address: &str, path: &str, text: &str) {
+pub(crate) async fn is_served(address: &str, path: &str, text: &str) {
     until(text, async || get(address, path).await.is_ok_and(|page| page.contains(text))).await;
 }
 
@@ -115,7 +115,7 @@ async fn a_long_wait_is_explained_without_a_terminal() -> TestResult {
 }
 
 /// The rows of a table that the command prints, with one space between the words.
-async fn rows(world: &World, args: &[&str]) -> Vec<String> {
+pub(crate) async fn rows(world: &World, args: &[&str]) -> Vec<String> {
     let printed = output(tenure(world, args)).await.expect("it runs").stdout;
     let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
     String::from_utf8_lossy(&printed).lines().skip(1).map(words).collect()

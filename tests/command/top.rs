@@ -339,6 +339,23 @@ async fn it_goes_on_when_etcd_is_back() -> TestResult {
     .await
 }
 
+#[tokio::test]
+async fn a_job_is_listed_and_opens_with_its_last_try() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = session(world, "one").await?;
+        session.once("report").claim("monday").await?.ok_or("it has run")?.fail("\x1b[2Jfull").await;
+        session.close().await?;
+        let mut top = Terminal::start(world, "", &[])?;
+        top.shows("the job", |top| top.row("report").join(" ").contains("job 0 0 failed monday")).await?;
+        top.types("\r").await?;
+        top.shows("its error", |top| top.text().contains(r"\u{1b}[2Jfull")).await?;
+        top.types("q").await?;
+        top.ends_with(0).await?;
+        crate::fleet::forget_all(world).await
+    })
+    .await
+}
+
 /// Anybody who may write to etcd could clear the screen otherwise, or show one name as another.
 #[tokio::test]
 async fn what_others_have_written_is_escaped() -> TestResult {

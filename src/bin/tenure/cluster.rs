@@ -6,12 +6,15 @@
 //! | [`queues`] | Which keys form a queue, and who holds? |
 //! | [`sessions`] | Who owns a lease, and which priority has a candidate? |
 //! | [`pools`] | Which queues form a pool of numbers? |
+//! | [`jobs`] | What became of a job? |
 //! | [`partitions`] | Who is in a group, and who has which partition? |
 //! | [`live`] | How do `top` and `serve` keep all of that up to date? |
 
+pub(crate) mod jobs;
 pub(crate) mod live;
 pub(crate) mod partitions;
 pub(crate) mod pools;
 pub(crate) mod queues;
 pub(crate) mod reader;
 pub(crate) mod sessions;
+pub(crate) mod snapshot;

@@ -3,7 +3,7 @@
 mod follow;
 pub(crate) mod model;
 
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 use futures_util::future::join_all;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -46,10 +46,16 @@ impl Live {
         Ok(Self { model, reader, news, sender, away: None, asking: false })
     }
 
+    /// Tells the model the time.
+    pub(crate) fn tick(&mut self) {
+        self.model.tick(Instant::now());
+        self.model.jobs.tick(SystemTime::now());
+    }
+
     /// Waits for changes and applies them. Cancel safe.
     pub(crate) async fn hear(&mut self) {
         let news = self.news.recv().await.expect("it owns a sender");
-        self.model.tick(Instant::now());
+        self.tick();
         match news {
             News::Read(snapshot) => {
                 self.model.read(snapshot);

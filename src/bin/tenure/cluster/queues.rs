@@ -6,7 +6,7 @@ use serde::Deserialize;
 use tenure::{Kind, Waiter};
 
 use super::pools::PoolPart;
-use super::sessions::{SESSION, Sessions};
+use super::sessions::SESSION;
 
 /// The kind of the lock of a partition.
 pub(crate) const PARTITION: &str = "partition";
@@ -251,15 +251,6 @@ impl Queue {
         }
         new
     }
-}
-
-/// All queues at a revision, or later.
-#[derive(Debug, Default)]
-pub(crate) struct Snapshot {
-    pub(crate) revision: i64,
-    /// In the order of their names. Some are empty.
-    pub(crate) queues: Vec<Queue>,
-    pub(crate) sessions: Sessions,
 }
 
 /// Where a key lies.

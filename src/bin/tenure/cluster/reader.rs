@@ -1,7 +1,7 @@
 //! Reads keys from etcd, with retries.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tenure::etcd_client::{
@@ -9,9 +9,11 @@ use tenure::etcd_client::{
 };
 use tenure::{Viewer, Waiter};
 
+use super::jobs::Jobs;
 use super::pools::numbered;
-use super::queues::{Place, Queue, Room, Snapshot};
+use super::queues::{Place, Queue, Room};
 use super::sessions::Sessions;
+use super::snapshot::Snapshot;
 use crate::args::Common;
 use crate::connect;
 use crate::failure::{Failure, UNREACHABLE};
@@ -59,7 +61,7 @@ impl Reader {
             }
         };
         let queues = stream::iter(self.queues_of(&keys)).map(read).buffered(AT_ONCE).try_collect().await?;
-        Ok(Snapshot { revision, queues, sessions: self.sessions().await })
+        Ok(Snapshot { revision, queues, sessions: self.sessions().await, jobs: self.jobs(prefix).await })
     }
 
     /// The queue of one name, which may be empty.
@@ -71,11 +73,11 @@ impl Reader {
         Ok(Queue::new(name, queue.into_iter().map(Place::new).collect()))
     }
 
-    /// Returns the queues `NAME/N`. If `name` is a pool, they are its numbers.
-    pub(crate) async fn numbers(&self, name: &str) -> Result<Vec<Queue>, Failure> {
-        let (keys, _) = self.range(&format!("{}{name}/", self.namespace), Values::Bring).await?;
+    /// Returns the queues `NAME/N`. If `name` is a pool, they are its numbers. Also returns the revision of the read.
+    pub(crate) async fn numbers(&self, name: &str) -> Result<(Vec<Queue>, i64), Failure> {
+        let (keys, revision) = self.range(&format!("{}{name}/", self.namespace), Values::Bring).await?;
         let is_number = |queue: &Queue| numbered(&queue.name).is_some_and(|(pool, _)| pool == name);
-        Ok(self.queues_of(&keys).filter(is_number).collect())
+        Ok((self.queues_of(&keys).filter(is_number).collect(), revision))
     }
 
     fn queues_of(&self, keys: &[KeyValue]) -> impl Iterator<Item = Queue> {
@@ -86,6 +88,17 @@ impl Reader {
             }
         }
         places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places))
+    }
+
+    /// Returns the jobs whose names begin with `prefix`.
+    pub(crate) async fn jobs(&self, prefix: &str) -> Jobs {
+        let found = self.range(&format!("{}{prefix}", Jobs::room(&self.namespace)), Values::Bring).await;
+        let mut jobs = Jobs::new(&self.namespace, prefix);
+        for kv in found.iter().flat_map(|(kvs, _)| kvs) {
+            jobs.put(kv);
+        }
+        jobs.tick(SystemTime::now());
+        jobs
     }
 
     pub(crate) async fn sessions(&self) -> Sessions {

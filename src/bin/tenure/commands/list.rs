@@ -1,14 +1,17 @@
 //! `tenure ls` and `tenure show`.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
 use crate::args::Common;
+use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::Model;
-use crate::cluster::queues::{Place, Queue, Snapshot};
+use crate::cluster::queues::Place;
 use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
+use crate::cluster::snapshot::Snapshot;
 use crate::failure::{Exit, Failure};
 use crate::options::Scope;
 use crate::output::{Output, Table, base64_unless_text, with_field};
@@ -26,6 +29,9 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
         let holding = listed.holding().to_string();
         let waiting = listed.waiting().to_string();
         table.line([listed.name.to_string(), listed.kind().to_owned(), holding, waiting, by]);
+        if let Some(finding) = listed.job.as_ref().and_then(JobReport::finding) {
+            output.note(format_args!("{}: {finding}", listed.name));
+        }
         if let Some(warning) = listed.without_lease().find_map(Place::warning) {
             output.note(format_args!("{}: {warning}", listed.name));
         }
@@ -58,6 +64,10 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
     if let Some(occupancy) = model.pool(shown).and_then(|pool| pool.occupancy()) {
         output.note(format_args!("{shown}: {occupancy}"));
     }
+    let job = model.job(shown);
+    if let Some(job) = &job {
+        tell_of_job(shown, job, output).await?;
+    }
     let mut table = Table::new(["", "IDENTITY", "KIND", "TOKEN", "SINCE", "LEASE", "REMAINING", "VALUE"]);
     for place in &entries {
         let lease = match place.waiter.lease() {
@@ -86,29 +96,46 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
             object(place, sessions, lease),
         );
     }
-    if entries.is_empty() {
+    if entries.is_empty() && job.is_none() {
         output.note(format_args!("{name}: nobody holds it and nobody waits"));
     }
     output.table(&table).await
 }
 
+/// The JSON on standard output is the queue alone, so the job is an event on standard error.
+async fn tell_of_job(name: &str, job: &JobReport, output: Output) -> Result<(), Failure> {
+    match output {
+        Output::Json => output.aside("", &json!({ "event": "job", "name": name, "job": job })),
+        Output::Text => {
+            for line in job.lines() {
+                output.line(line, &Value::Null).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Returns a model of one name, with its numbers if it is a pool.
 async fn read_name(reader: &Reader, name: &str) -> Result<Model, Failure> {
-    let mut queues = vec![reader.queue(name.to_owned()).await?.declared()];
-    queues.extend(reader.numbers(name).await?);
+    // In this order, the queue has each try of a job that still runs, or the try is newer than the revision.
+    let (mut queues, revision) = reader.numbers(name).await?;
+    queues.push(reader.queue(name.to_owned()).await?.declared());
     let mut model = Model::new(&reader.namespace, Instant::now());
-    model.read(Snapshot { queues, sessions: reader.sessions().await, ..Snapshot::default() });
+    model.read(Snapshot { revision, queues, sessions: reader.sessions().await, jobs: reader.jobs(name).await });
     Ok(model)
 }
 
-/// All names, each with everybody in its queue.
+/// All names, each with everybody in its queue, and all jobs.
 pub(crate) fn queues(model: &Model) -> Vec<Value> {
     let queues = model.names().map(|name| &name.queue).filter(|queue| queue.is_one());
-    let of_queue = |queue: &Queue| {
-        let places = queue.places().iter().map(|place| object(place, &model.sessions, None)).collect::<Vec<_>>();
-        json!({ "name": queue.name, "kind": queue.kind(), "queue": places })
+    // The lock of a job is a mutex.
+    let mut kinds: BTreeMap<&str, &str> = model.jobs.names().map(|job| (job, "mutex")).collect();
+    kinds.extend(queues.map(|queue| (queue.name.as_str(), queue.kind())));
+    let row = |(name, kind): (&str, &str)| {
+        let places = model.queue(name).iter().map(|place| object(place, &model.sessions, None)).collect::<Vec<_>>();
+        with_field(json!({ "name": name, "kind": kind, "queue": places }), "job", model.job(name).map(|job| json!(job)))
     };
-    queues.map(of_queue).collect()
+    kinds.into_iter().map(row).collect()
 }
 
 /// One entry of a queue, with its lease if that is known.

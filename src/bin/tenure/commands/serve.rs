@@ -90,7 +90,7 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
 }
 
 fn show(summary: &mut Summary, live: &mut Live) -> Arc<Shown> {
-    live.model.tick(std::time::Instant::now());
+    live.tick();
     let away = live.away.as_ref().map(|(why, _)| why.as_str());
     Arc::new(summary.show(&live.model, away, SystemTime::now()))
 }

@@ -5,6 +5,7 @@
 mod screen;
 mod view;
 
+use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, IsTerminal as _, stdout};
 use std::mem::ManuallyDrop;
@@ -100,7 +101,7 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
         if draws {
             changed = false;
             drawn = Instant::now();
-            live.model.tick(drawn);
+            live.tick();
             let now = Now { wall: SystemTime::now(), instant: drawn, away: live.away.as_ref() };
             terminal.0.draw(|frame| wanted = screen.draw(frame, &live.model, &mut view, &now))?;
         }
@@ -118,7 +119,7 @@ async fn print(mut live: Live, count: Option<u64>, output: Output) -> Result<Exi
         tokio::select! {
             biased;
             _ = periods.tick() => {
-                live.model.tick(Instant::now());
+                live.tick();
                 let document = document(&live);
                 output.line("", &document).await?;
                 left = left.map(|left| left - 1);
@@ -151,6 +152,7 @@ fn document(live: &Live) -> Value {
         "revision": model.revision,
         "away": live.away.as_ref().map(|(why, _)| why),
         "names": model.names().map(name).collect::<Vec<_>>(),
+        "jobs": model.jobs.names().map(|name| (name, model.job(name))).collect::<BTreeMap<_, _>>(),
     })
 }
 

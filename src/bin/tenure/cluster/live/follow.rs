@@ -6,9 +6,9 @@ use tenure::etcd_client::{Error, Event, WatchResponse, WatchStream};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::queues::Snapshot;
 use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
+use crate::cluster::snapshot::Snapshot;
 use crate::options::Scope;
 
 /// If the watch is silent for so long, it may wait for revisions that etcd has had before its history was rewound: a

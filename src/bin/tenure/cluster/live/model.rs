@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 use tenure::Waiter;
 use tenure::etcd_client::{Event, EventType, KeyValue};
 
+use crate::cluster::jobs::{JOB, JobReport, Jobs};
 use crate::cluster::pools::{POOL, PoolPart, Pools, numbered};
-use crate::cluster::queues::{PARTITION, Place, Queue, Room, Snapshot};
+use crate::cluster::queues::{PARTITION, Place, Queue, Room};
 use crate::cluster::sessions::Sessions;
+use crate::cluster::snapshot::Snapshot;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
 pub(crate) const WINDOW: Duration = Duration::from_secs(5);
@@ -29,6 +31,7 @@ pub(crate) struct Model {
     names: BTreeMap<String, Name>,
     pools: Pools,
     pub(crate) sessions: Sessions,
+    pub(crate) jobs: Jobs,
     leases: HashMap<i64, Lease>,
     pub(crate) revision: i64,
     /// How many holds began, of all names.
@@ -65,18 +68,24 @@ impl Name {
     }
 }
 
-/// One line of a list: a name, all partitions of one, or a pool with its numbers and waiters.
+/// One line of a list: a name, a job, all partitions of one, or a pool with its numbers and waiters.
 pub(crate) struct Listed<'a> {
     /// For partitions, `NAME/*`.
     pub(crate) name: Cow<'a, str>,
     names: Vec<&'a Name>,
     /// For a pool: the count that was stated last.
     count: Option<u32>,
+    /// A job has a line also while nobody runs it.
+    pub(crate) job: Option<JobReport>,
 }
 
 impl<'a> Listed<'a> {
     pub(crate) fn kind(&self) -> &'static str {
-        if self.count.is_some() { POOL } else { self.names[0].kind }
+        match (&self.job, self.count) {
+            (Some(_), _) => JOB,
+            (None, Some(_)) => POOL,
+            (None, None) => self.names[0].kind,
+        }
     }
 
     /// Says how full a pool is. If its replicas state different counts, the largest one counts.
@@ -91,12 +100,12 @@ impl<'a> Listed<'a> {
         })
     }
 
-    /// Says who holds, by at most `most` identities, and how full a pool is.
+    /// Says who holds, by at most `most` identities, and how full a pool is or what became of a job.
     pub(crate) fn held_by(&self, sessions: &'a Sessions, most: usize) -> String {
         let identities = self.identities(sessions).take(most).collect::<Vec<_>>().join(" ");
-        match self.occupancy() {
-            Some(occupancy) if identities.is_empty() => occupancy,
-            Some(occupancy) => format!("{occupancy}: {identities}"),
+        match self.job.as_ref().map(JobReport::headline).or_else(|| self.occupancy()) {
+            Some(state) if identities.is_empty() => state,
+            Some(state) => format!("{state}: {identities}"),
             None => identities,
         }
     }
@@ -153,6 +162,7 @@ impl Model {
             names: BTreeMap::new(),
             pools: Pools::default(),
             sessions: Sessions::default(),
+            jobs: Jobs::default(),
             leases: HashMap::new(),
             revision: 0,
             handoffs: 0,
@@ -164,6 +174,7 @@ impl Model {
     /// Begins again with what was read. Holds that began meanwhile are not counted.
     pub(crate) fn read(&mut self, snapshot: Snapshot) {
         self.sessions = snapshot.sessions;
+        self.jobs = snapshot.jobs;
         self.revision = snapshot.revision;
         for name in self.names.values_mut() {
             name.queue = Queue::new(std::mem::take(&mut name.queue.name), Vec::new());
@@ -208,8 +219,14 @@ impl Model {
         self.revision = self.revision.max(kv.mod_revision());
         let key = kv.key_str().ok()?;
         match (Room::of(&self.namespace, kv.key())?, event.event_type()) {
-            (Room::Sessions, EventType::Put) => self.sessions.put(kv),
-            (Room::Sessions, EventType::Delete) => self.sessions.remove(key),
+            (Room::Sessions, EventType::Put) => {
+                self.sessions.put(kv);
+                self.jobs.put(kv);
+            }
+            (Room::Sessions, EventType::Delete) => {
+                self.sessions.remove(key);
+                self.jobs.remove(kv);
+            }
             (Room::Name(name), EventType::Put) => {
                 let place = Place::new(Waiter::from(kv));
                 if let Some(part) = place.pool {
@@ -276,6 +293,10 @@ impl Model {
         self.listed().into_iter().find(|listed| listed.name == name)
     }
 
+    pub(crate) fn job(&self, name: &str) -> Option<JobReport> {
+        self.jobs.get(name, self.queue(name), self.revision)
+    }
+
     /// Returns the same names as a list shows them.
     pub(crate) fn listed<'a>(&'a self) -> Vec<Listed<'a>> {
         let mut lines: BTreeMap<Cow<'a, str>, Vec<&'a Name>> = BTreeMap::new();
@@ -289,11 +310,14 @@ impl Model {
             };
             lines.entry(line).or_default().push(name);
         }
+        for job in self.jobs.names() {
+            lines.entry(job.into()).or_default();
+        }
         let in_order = |(line, mut names): (Cow<'a, str>, Vec<&'a Name>)| {
             // Number 2 comes before number 10, and the waiters of a pool come last.
             names.sort_by_key(|name| (name.queue.name == line, name.queue.name.len()));
             let count = self.pools.of(&line).filter(|(pool, _)| *pool == line).map(|(_, part)| part.count);
-            Listed { name: line, names, count }
+            Listed { job: self.job(&line), name: line, names, count }
         };
         lines.into_iter().map(in_order).collect()
     }

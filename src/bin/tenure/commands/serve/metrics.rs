@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::summary::{Row, Shown};
+use crate::cluster::jobs::{JobReport, JobState};
 use crate::printable::printable;
 
 /// The most series that one metric has. Names or prefixes beyond that are added up under `other`.
@@ -31,6 +32,28 @@ struct Sum {
     hold_age: f64,
     oldest_wait: f64,
     handoffs: f64,
+    jobs: Option<JobSum>,
+}
+
+/// The jobs that share a series.
+#[derive(Clone, Copy)]
+struct JobSum {
+    /// The oldest of their last successes, or 0 if one has had none.
+    succeeded: u64,
+    failed: u32,
+    given_up: u32,
+    overdue: u32,
+}
+
+impl JobSum {
+    const EMPTY: Self = Self { succeeded: u64::MAX, failed: 0, given_up: 0, overdue: 0 };
+
+    fn add(&mut self, job: &JobReport) {
+        self.succeeded = self.succeeded.min(job.succeeded.unwrap_or(0));
+        self.failed += u32::from(job.has_failed());
+        self.given_up += u32::from(job.state == JobState::GivenUp);
+        self.overdue += u32::from(job.state == JobState::Overdue);
+    }
 }
 
 impl Sum {
@@ -44,6 +67,9 @@ impl Sum {
         self.hold_age = self.hold_age.max(row.held.map_or(0.0, |held| age(held.since)));
         self.oldest_wait = self.oldest_wait.max(row.waiting_since.map_or(0.0, age));
         self.handoffs += last as f64 / 60.0;
+        if let Some(job) = &row.job {
+            self.jobs.get_or_insert(JobSum::EMPTY).add(job);
+        }
     }
 }
 
@@ -86,12 +112,26 @@ pub(super) fn render(shown: &Shown) -> String {
     gauge("oldest_wait_seconds", "How long the first waiter has waited, by its own clock", |sum| sum.oldest_wait);
     gauge("handoffs_per_second", "Hand-offs per second, the mean of the last minute", |sum| sum.handoffs);
 
+    let mut job_gauge = |name: &str, help: &str, value: fn(&JobSum) -> f64| {
+        let gauges = Gauges::default();
+        registry.register(name, help, gauges.clone());
+        for ((label, of), sum) in &sums {
+            if let Some(jobs) = &sum.jobs {
+                gauges.get_or_create(&vec![(*label, label_of(of))]).set(value(jobs));
+            }
+        }
+    };
+    job_gauge("job_last_success_timestamp_seconds", "When a job has last succeeded", |jobs| jobs.succeeded as f64);
+    job_gauge("jobs_failed", "Jobs whose last try has failed, and that nobody tries again", |jobs| jobs.failed.into());
+    job_gauge("jobs_given_up", "Jobs with no success since a slot was given up", |jobs| jobs.given_up.into());
+    job_gauge("jobs_overdue", "Jobs with a slot that is due and has not begun", |jobs| jobs.overdue.into());
+
     let up = Gauge::<i64>::default();
     up.set(i64::from(shown.away.is_none()));
     registry.register("up", "Whether etcd answers", up);
     let names = Gauge::<i64>::default();
     names.set(i64::try_from(shown.rows.len()).unwrap_or(i64::MAX));
-    registry.register("names", "Names that are held or waited for", names);
+    registry.register("names", "Names that are held or waited for, and jobs", names);
     let findings = Gauge::<i64>::default();
     findings.set(i64::try_from(shown.findings.len()).unwrap_or(i64::MAX));
     registry.register("findings", "Names that need attention, as the page lists them", findings);

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
+use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::{Listed, Model};
 use crate::cluster::pools::POOL;
 use crate::cluster::queues::{PARTITION, Place};
@@ -37,7 +38,7 @@ const ROUNDING: Duration = Duration::from_secs(1);
 /// How many findings are shown at most.
 const FINDINGS: usize = 100;
 
-/// One name, all partitions of one, or a pool, as the page shows it.
+/// One name, a job, all partitions of one, or a pool, as the page shows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Row {
     pub(crate) name: String,
@@ -46,6 +47,8 @@ pub(crate) struct Row {
     pub(crate) group: Option<String>,
     /// For a pool: how full it is, in words.
     pub(crate) occupancy: Option<String>,
+    #[serde(serialize_with = "facts_of")]
+    pub(crate) job: Option<JobReport>,
     /// The identities of the first few who hold.
     pub(crate) holders: Vec<String>,
     pub(crate) more_holders: usize,
@@ -246,6 +249,7 @@ impl Summary {
             kind,
             group: group.map(str::to_owned),
             occupancy: listed.occupancy(),
+            job: listed.job.clone(),
             holders: identities.by_ref().take(HOLDERS).map(str::to_owned).collect(),
             more_holders: identities.count(),
             holding: listed.holding(),
@@ -261,6 +265,9 @@ impl Summary {
     /// What an operator should know of a name.
     fn judge(&self, listed: &Listed<'_>, row: &Row, model: &Model, now: SystemTime, findings: &mut Vec<Finding>) {
         let mut find = |what: String| findings.push(Finding { name: row.name.clone(), what });
+        if let Some(finding) = row.job.as_ref().and_then(JobReport::finding) {
+            find(finding);
+        }
         // Keys that keep nobody waiting may be other data, and an alert for them would never end.
         let is_in_use = listed.without_lease().count() < row.holding + row.waiting;
         if let Some(warning) = listed.without_lease().find_map(Place::warning).filter(|_| is_in_use) {
@@ -293,6 +300,11 @@ impl Summary {
             find(format!("the holder's lease expires in less than {seconds} s unless it is renewed"));
         }
     }
+}
+
+/// The page gets a job in words. The first fact is its state.
+fn facts_of<S: Serializer>(job: &Option<JobReport>, serializer: S) -> Result<S::Ok, S::Error> {
+    job.as_ref().map(JobReport::facts).serialize(serializer)
 }
 
 /// Drops the oldest entries of a list that has become too long.

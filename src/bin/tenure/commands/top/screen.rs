@@ -9,6 +9,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Table};
 
 use super::view::{Sort, View};
+use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::{Listed, Model};
 use crate::cluster::queues::Place;
 use crate::printable::printable;
@@ -111,8 +112,13 @@ impl Screen {
     }
 
     fn queue(&self, frame: &mut Frame, area: Rect, name: &str, model: &Model, view: &mut View, now: &Now) -> Vec<i64> {
-        let [title, area] = Layout::vertical([Constraint::Length(1), Constraint::Min(0)]).areas(area);
         let listed = model.listed().into_iter().find(|listed| listed.name == name);
+        let facts = model.job(name).as_ref().map(JobReport::lines).unwrap_or_default();
+        let facts: Vec<Line> = facts.iter().map(|fact| Line::raw(printable(fact).into_owned())).collect();
+        let height = u16::try_from(facts.len()).unwrap_or(u16::MAX);
+        let [title, job, area] =
+            Layout::vertical([Constraint::Length(1), Constraint::Length(height), Constraint::Min(0)]).areas(area);
+        frame.render_widget(Paragraph::new(facts), job);
         let places: Vec<&Place> = listed.iter().flat_map(Listed::places).collect();
         let (visible, cursor) = view.places(places.len(), lines(area));
         let state = match &listed {

@@ -134,7 +134,7 @@ fn changes_older_than_what_was_read_take_nothing_back() {
     let mut model = model();
     let place = Place::new(Waiter::from(&KeyValue(kv("a/1-0", &says("again", "mutex"), 9, 9))));
     let queues = vec![Queue::new("a".into(), vec![place])];
-    model.read(Snapshot { revision: 5, queues, sessions: Sessions::default() });
+    model.read(Snapshot { revision: 5, queues, ..Snapshot::default() });
     model.apply(&[put("a/1-0", &says("before", "mutex"), 6), gone("a/1-0", 7)]);
     assert_eq!(holders(&model, "a"), ["again"]);
     model.apply(&[put("a/1-0", &says("again", "mutex"), 9)]);

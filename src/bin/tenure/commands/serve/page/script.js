@@ -91,7 +91,7 @@ function draw(name) {
   const [, kind, holder, , , waiting, handoffs] = row.cells;
   text(kind, name.kind);
   const holders = name.holders.join(" ") + (name.more_holders ? ` and ${name.more_holders} more` : "");
-  text(holder, [name.occupancy, holders].filter(Boolean).join(": "));
+  text(holder, [name.job?.[0][1], name.occupancy, holders].filter(Boolean).join(": "));
   text(waiting, name.waiting || "");
   handoffs.replaceChildren(...(name.line.some((count) => count > 0) ? [rate(name.line), line(name.line)] : []));
   age(row, name);
@@ -148,11 +148,24 @@ function wish({ kind, numbers, number, priority }) {
   return priority ? `${kind}, priority ${priority}` : kind;
 }
 
+// Shows what became of a job: each fact with its label.
+function job(facts) {
+  const element = (tag, textContent) => Object.assign(document.createElement(tag), { textContent });
+  const list = $("#job");
+  // The text of an error stays selected while nothing changes.
+  if (list.textContent !== facts.flat().join("")) {
+    list.replaceChildren(...facts.flatMap(([label, fact]) => [element("dt", label), element("dd", fact)]));
+  }
+  list.hidden = facts.length === 0;
+}
+
 async function details() {
   const reply = await fetch((group ? "/api/groups/" : "/api/queues/") + encodeURIComponent(opened));
   if (!reply.ok) return;
   const found = await reply.json();
-  $("#nobody").hidden = (group ? found.members : found).length > 0;
+  const facts = names.get(opened)?.job ?? [];
+  job(facts);
+  $("#nobody").hidden = facts.length > 0 || (group ? found.members : found).length > 0;
   text($("#occupancy"), names.get(opened)?.occupancy);
   $("#occupancy").hidden = !$("#occupancy").textContent;
   if (group) {

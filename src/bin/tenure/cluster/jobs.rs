@@ -1,0 +1,224 @@
+//! What became of each job, from its status and the queue of its lock. No I/O: the time is an argument.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::Serialize;
+use tenure::etcd_client::KeyValue;
+use tenure::{JobStatus, JobTry};
+
+use super::queues::Place;
+use super::sessions::Sessions;
+
+/// The kind of a job's line.
+pub(crate) const JOB: &str = "job";
+
+/// A slot is overdue if nobody has begun it for so long. This allows for clocks that differ, and for a fail-over.
+const OVERDUE: Duration = Duration::from_secs(60);
+
+/// The statuses of the jobs whose names begin with a prefix. Empty if this user may not read them.
+#[derive(Debug, Default)]
+pub(crate) struct Jobs {
+    namespace: String,
+    prefix: String,
+    statuses: BTreeMap<String, JobStatus>,
+    now: Option<SystemTime>,
+}
+
+impl Jobs {
+    /// Where their keys lie.
+    pub(crate) fn room(namespace: &str) -> String {
+        format!("{}job/", Sessions::prefix(namespace))
+    }
+
+    pub(crate) fn new(namespace: &str, prefix: &str) -> Self {
+        Self { namespace: namespace.to_owned(), prefix: prefix.to_owned(), ..Self::default() }
+    }
+
+    /// Adds a key of the sessions. Other keys than statuses are ignored.
+    pub(crate) fn put(&mut self, kv: &KeyValue) {
+        let Some(name) = self.name_of(kv) else { return };
+        match JobStatus::parse(kv.value()) {
+            Some(status) => self.statuses.insert(name.to_owned(), status),
+            None => self.statuses.remove(name),
+        };
+    }
+
+    pub(crate) fn remove(&mut self, kv: &KeyValue) {
+        if let Some(name) = self.name_of(kv) {
+            self.statuses.remove(name);
+        }
+    }
+
+    fn name_of<'a>(&self, kv: &'a KeyValue) -> Option<&'a str> {
+        kv.key_str().ok()?.strip_prefix(&Self::room(&self.namespace)).filter(|name| name.starts_with(&self.prefix))
+    }
+
+    /// Sets the time, and forgets the statuses that have expired.
+    pub(crate) fn tick(&mut self, now: SystemTime) {
+        self.now = Some(now);
+        self.statuses.retain(|_, status| !status.has_expired(now));
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.statuses.keys().map(String::as_str)
+    }
+
+    /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
+    pub(crate) fn get(&self, name: &str, queue: &[Place], revision: i64) -> Option<JobReport> {
+        let status = self.statuses.get(name)?;
+        let is_held = |last: &JobTry| {
+            i64::from(last.token()) > revision || queue.iter().any(|place| place.waiter.token() == last.token())
+        };
+        let last_try = status.last_try().map(|last| TryReport {
+            slot: last.slot().to_owned(),
+            identity: last.identity().to_owned(),
+            token: last.token().into(),
+            started: seconds(last.started()),
+            ended: last.ended().map(seconds),
+            outcome: match (last.ended(), last.error()) {
+                (Some(_), None) => JobState::Done,
+                (Some(_), Some(_)) => JobState::Failed,
+                (None, _) if is_held(last) => JobState::Running,
+                (None, _) => JobState::Interrupted,
+            },
+            error: last.error().map(str::to_owned),
+        });
+        let newest_done = status.done().and_then(|slot| humantime::parse_rfc3339(slot).ok()).or(status.succeeded());
+        let state = if status.next().zip(self.now).is_some_and(|(next, now)| next + OVERDUE < now) {
+            JobState::Overdue
+        } else if status.given_up() > newest_done {
+            JobState::GivenUp
+        } else {
+            last_try.as_ref().map_or(JobState::New, |last| last.outcome)
+        };
+        Some(JobReport {
+            state,
+            done: status.done().map(str::to_owned),
+            succeeded: status.succeeded().map(seconds),
+            given_up: status.given_up().map(|slot| humantime::format_rfc3339(slot).to_string()),
+            next: status.next().map(seconds),
+            last_try,
+            is_idle: queue.is_empty(),
+        })
+    }
+}
+
+/// The state of a job, or the outcome of a try.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum JobState {
+    /// No slot was due yet.
+    New,
+    Running,
+    Done,
+    Failed,
+    /// The try has not told its end, and does not hold the lock any more.
+    Interrupted,
+    /// A slot was missed or had no tries left, and no later one has succeeded.
+    GivenUp,
+    Overdue,
+}
+
+/// A job, as the JSON has it. Times are in seconds since 1970.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct JobReport {
+    pub(crate) state: JobState,
+    done: Option<String>,
+    pub(crate) succeeded: Option<u64>,
+    given_up: Option<String>,
+    next: Option<u64>,
+    last_try: Option<TryReport>,
+    /// Nobody runs it or waits for it.
+    #[serde(skip)]
+    is_idle: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct TryReport {
+    slot: String,
+    identity: String,
+    token: i64,
+    started: u64,
+    ended: Option<u64>,
+    outcome: JobState,
+    error: Option<String>,
+}
+
+impl JobState {
+    fn word(self) -> &'static str {
+        match self {
+            Self::New => "first due",
+            Self::Running => "running",
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Interrupted => "interrupted",
+            Self::GivenUp => "given up",
+            Self::Overdue => "overdue since",
+        }
+    }
+}
+
+impl JobReport {
+    /// Returns the state, and the slot that it is about.
+    pub(crate) fn headline(&self) -> String {
+        let slot = match self.state {
+            JobState::New | JobState::Overdue => self.next.map(date),
+            JobState::GivenUp => self.given_up.clone(),
+            _ => self.last_try.as_ref().map(|last| last.slot.clone()),
+        };
+        format!("{} {}", self.state.word(), slot.as_deref().unwrap_or("-"))
+    }
+
+    /// Returns whether the last try has not succeeded, and no replica is about to try again.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.is_idle && matches!(self.state, JobState::Failed | JobState::Interrupted)
+    }
+
+    /// Returns what an operator has to know, if anything.
+    pub(crate) fn finding(&self) -> Option<String> {
+        let last = self.last_try.as_ref();
+        let what = match self.state {
+            JobState::Overdue => format!("the slot {} is overdue", date(self.next?)),
+            JobState::GivenUp => format!("the slot {} was given up", self.given_up.as_ref()?),
+            _ if self.has_failed() => format!("the slot {} is not done", last?.slot),
+            _ => return None,
+        };
+        let why = last.filter(|last| last.outcome != JobState::Done).map(|last| {
+            let error = last.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+            format!("; last try, on {}: {}{error}", last.identity, last.outcome.word())
+        });
+        Some(what + &why.unwrap_or_default())
+    }
+
+    /// Returns all that is known, for people: each fact with its label.
+    pub(crate) fn facts(&self) -> Vec<(&'static str, String)> {
+        let last = self.last_try.as_ref();
+        let facts = [
+            ("job", Some(self.headline())),
+            ("last done", self.done.clone()),
+            ("last success", self.succeeded.map(date)),
+            ("last given up", self.given_up.clone()),
+            ("next due", self.next.map(date)),
+            ("last try", last.map(|last| format!("{} {}", last.outcome.word(), last.slot))),
+            ("replica", last.map(|last| last.identity.clone())),
+            ("started", last.map(|last| date(last.started))),
+            ("ended", last.and_then(|last| last.ended).map(date)),
+            ("error", last.and_then(|last| last.error.clone())),
+        ];
+        facts.into_iter().filter_map(|(label, fact)| Some((label, fact?))).collect()
+    }
+
+    /// Returns the same as lines for a terminal. They are not escaped yet.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        self.facts().into_iter().map(|(label, fact)| format!("{label:13}  {fact}")).collect()
+    }
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+fn date(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+}

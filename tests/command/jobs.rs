@@ -1,0 +1,119 @@
+//! The command shows a job as a job, and tells of slots that are missed.
+#![cfg(feature = "cli")]
+
+use std::process::Stdio;
+use std::time::{Duration, SystemTime};
+
+use super::cli::{Running, code, json_of, output, tenure};
+use super::fleet::{first_note, forget_all};
+use super::shown::{is_served, rows, serve};
+use crate::common::{TestResult, World, equals, get, on_etcd, until};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+async fn job(world: &World) -> Value {
+    json_of(world, &["--json", "ls"]).await.expect("it runs")[0]["job"].clone()
+}
+
+async fn shown(world: &World) -> TestResult<String> {
+    Ok(String::from_utf8(output(tenure(world, &["show", "report"])).await?.stdout)?)
+}
+
+#[tokio::test]
+async fn a_job_is_shown_while_it_runs_and_afterwards() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &[]).await?;
+        let once = |slot, script| ["once", "--identity=one", "report", slot, "--", "sh", "-c", script];
+        assert_eq!(code(world, &once("monday", "true")).await?.0, Some(0));
+        assert_eq!(rows(world, &["ls"]).await, ["report job 0 0 done monday"]);
+        assert_eq!(rows(world, &["ls", "other"]).await, [""; 0]);
+        let succeeded = job(world).await["succeeded"].as_u64().ok_or("no time")?;
+        is_served(&address, "/metrics", &format!("success_timestamp_seconds{{name=\"report\"}} {succeeded}")).await;
+        is_served(&address, "/metrics", "tenure_cluster_findings 0").await;
+
+        assert_eq!(code(world, &once("tuesday", "exit 7")).await?.0, Some(7));
+        let failed = shown(world).await?;
+        for line in ["job            failed tuesday", "last done      monday", "replica        one", "exit code 7"] {
+            assert!(failed.contains(line), "{failed}");
+        }
+        assert!(code(world, &["ls"]).await?.1.contains("tuesday is not done; last try, on one: failed: exit code 7"));
+        assert!(code(world, &["--json", "show", "report"]).await?.1.contains(r#""state":"failed""#));
+        is_served(&address, "/metrics", "jobs_failed{name=\"report\"} 1").await;
+        is_served(&address, "/api/queues", "exit code 7").await;
+        let top = json_of(world, &["--json", "top", "--count=1"]).await?;
+        assert_eq!(top["jobs"]["report"], job(world).await);
+
+        let session = world.session().await?;
+        let slot = session.once("report").claim("tuesday").await?.ok_or("it has run")?;
+        equals("it runs", json!("running"), async || job(world).await["state"].clone()).await;
+        drop(slot);
+        equals("it is gone", json!("interrupted"), async || job(world).await["state"].clone()).await;
+        session.close().await?;
+        forget_all(world).await?;
+        until("the job is gone", async || get(&address, "/metrics").await.is_ok_and(|page| !page.contains("report")))
+            .await;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_slot_that_was_given_up_is_a_finding_and_its_error_is_text() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &["rep"]).await?;
+        let session = world.session().await?;
+        for name in ["other", "report"] {
+            let job = session.once(name).at_most_once();
+            job.at([SystemTime::now()], CancellationToken::new(), async |_| Err("\x1b[2J\u{9b}H\nfull")).await?;
+        }
+        is_served(&address, "/metrics", "jobs_given_up{name=\"report\"} 1").await;
+        is_served(&address, "/metrics", "tenure_cluster_findings 1").await;
+        let escaped = r"\u{1b}[2J\u{9b}H\nfull";
+        assert!(shown(world).await?.contains(escaped));
+        let said = code(world, &["ls", "rep"]).await?.1;
+        assert!(said.contains("was given up") && said.contains(escaped), "{said}");
+        assert_eq!(job(world).await["last_try"]["error"], "\x1b[2J\u{9b}H\nfull");
+        session.close().await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_slot_that_nobody_begins_is_overdue_until_the_status_expires() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &[]).await?;
+        let date = |time| humantime::format_rfc3339_seconds(time).to_string();
+        let now = SystemTime::now();
+        let status = |expires| json!({ "next": date(now - HOUR), "expires": date(expires) }).to_string();
+        world.client().put("~session/job/report", status(now + HOUR), None).await?;
+        is_served(&address, "/metrics", "jobs_overdue{name=\"report\"} 1").await;
+        is_served(&address, "/metrics", "tenure_cluster_findings 1").await;
+        assert_eq!(rows(world, &["ls"]).await, [format!("report job 0 0 overdue since {}", date(now - HOUR))]);
+
+        world.client().put("~session/job/report", status(now), None).await?;
+        is_served(&address, "/metrics", "tenure_cluster_findings 0").await;
+        assert_eq!(rows(world, &["ls"]).await, [""; 0]);
+        world.client().delete("~session/job/report", None).await?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn slots_that_pass_while_a_command_hangs_are_printed() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut command = tenure(world, &["once", "--every=200ms", "report", "--", "sh", "-c", "echo; exec sleep 100"]);
+        command.stderr(Stdio::piped());
+        let mut running = Running::start(command)?;
+        running.line().await?;
+        let said = first_note(&mut running).await?;
+        assert!(said.contains("slots of a job were missed") && said.contains(", from 2"), "{said}");
+        running.signal("-TERM").await?;
+        running.ends_with(143).await?;
+        forget_all(world).await
+    })
+    .await
+}
