@@ -6,7 +6,9 @@ use serde::Deserialize;
 use tenure::{Kind, Waiter};
 
 use super::pools::PoolPart;
-use super::sessions::SESSION;
+
+/// The part of a path below which keys belong to no queue.
+pub(super) const SESSION: &str = "~session";
 
 /// The kind of the lock of a partition.
 pub(crate) const PARTITION: &str = "partition";

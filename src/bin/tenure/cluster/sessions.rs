@@ -6,10 +6,7 @@ use serde::Deserialize;
 use tenure::Waiter;
 use tenure::etcd_client::KeyValue;
 
-use super::queues::{Place, lease_of, states};
-
-/// The part of a path below which keys belong to no queue.
-pub(super) const SESSION: &str = "~session";
+use super::queues::{Place, SESSION, lease_of, states};
 
 /// Where priorities are stated. Earlier releases use only the second, and only after a candidate's probation.
 const PRIORITIES: [&str; 2] = ["rank", "priority"];
