@@ -12,6 +12,7 @@
 //! | `queue/enter.rs` | How does a place get its key? A free lock is granted here. |
 //! | `queue/learn.rs`, [`line`](mod@line) | What do replies and events prove? |
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
+//! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 

@@ -9,6 +9,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::error::{Error, Result};
@@ -75,6 +76,15 @@ impl Name {
     /// The prefix of the keys that a lease has in a lane.
     pub(crate) fn own(&self, lane: &str, lease: i64) -> Key {
         format!("{}{lane}{lease:x}-", self.prefix).into_bytes().into()
+    }
+
+    /// The range of the keys whose names begin with the first digits of a lease.
+    pub(crate) fn part(&self, lease: i64, digits: usize) -> Range<Vec<u8>> {
+        let lease = format!("{lease:x}");
+        let start = format!("{}{lease:.digits$}", self.prefix).into_bytes();
+        let mut end = start.clone();
+        *end.last_mut().expect("a prefix is not empty") += 1;
+        start..end
     }
 
     /// The key of the place with this number.
@@ -259,6 +269,14 @@ mod tests {
         assert_eq!(strange("b/leader"), None, "the user's own key");
         numbers.give_back(number);
         assert!(strange("a/1f-0").is_some());
+    }
+
+    #[test]
+    fn a_part_has_the_keys_that_begin_like_a_lease() {
+        let name = Name::new("", "a").unwrap();
+        assert_eq!(name.part(0x3f9, 1), b"a/3".to_vec()..b"a/4".to_vec());
+        assert_eq!(name.part(0x3f9, 2), b"a/3f".to_vec()..b"a/3g".to_vec());
+        assert_eq!(name.part(0x9, 2), b"a/9".to_vec()..b"a/:".to_vec());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use super::messages::HandOver::{AfterDeletion, AtOnce};
 use super::messages::WaitMode::{Try, TryAfterList, Wait};
-use super::messages::{Failure, Notice, Op};
+use super::messages::{Failure, Limits, Notice, Op};
 use super::rule::Rule;
 use super::sim::event::Event::{self, *};
 use super::sim::plan::Plan;
@@ -23,6 +23,16 @@ fn play(world: &mut World, events: &[Event]) {
     for event in events {
         world.apply(*event).unwrap_or_else(|| panic!("{event:?} cannot happen"));
     }
+}
+
+/// Each task has a session, and a queue of three keys is long.
+fn long(tasks: &'static [Rule]) -> Plan {
+    Plan { limits: Limits { list: 2, long: 2, ..Limits::USUAL }, ..Plan::calm(tasks, tasks.len()) }
+}
+
+/// Returns what the requests on their way ask for.
+fn sent(world: &World) -> Vec<&Op> {
+    world.packets.iter().map(|packet| &packet.request.op).collect()
 }
 
 fn keys(world: &World) -> usize {
@@ -158,6 +168,43 @@ fn a_read_that_hangs_is_sent_again() {
     play(&mut world, &[Sweep(1); 6]);
     play(&mut world, &[Advance(1), Advance(1)]);
     assert!(world.holds(1));
+}
+
+#[test]
+fn a_waiter_far_back_lists_a_part_after_a_break_and_sends_no_copy() {
+    let mut world = queued(long(&[Rule::MUTEX; 5]));
+    play(&mut world, &[Break(4), Mend(4)]);
+    play(&mut world, &[Sweep(4); 50]);
+    assert!(matches!(sent(&world)[..], [Op::ListPart { .. }]));
+}
+
+/// The lost answer had the length of the queue. The line still has the key of the former holder.
+#[test]
+fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
+    play(&mut world, &[Release(1, AtOnce), Tidy(1), Release(0, AtOnce)]);
+    world.calm_down();
+    play(&mut world, &[Acquire(1, Wait), Advance(0), Delay(0), Advance(0), Advance(0)]);
+    assert!(matches!(sent(&world)[..], [Op::ListPart { digits: 2, .. }]));
+    play(&mut world, &[Advance(0), Advance(0)]);
+    assert!(matches!(sent(&world)[..], [Op::ListPart { digits: 1, .. }]));
+    play(&mut world, &[Sweep(1); 50]);
+    assert_eq!(sent(&world).len(), 2, "a member may hang, so there is one copy");
+    world.calm_down();
+    assert!(world.holds(1));
+}
+
+/// etcd's `--max-txn-ops` may be lower than usual.
+#[test]
+fn a_probe_that_is_refused_is_split() {
+    let mut world = queued(long(&[Rule::MUTEX; 8]));
+    play(&mut world, &[Release(5, AtOnce), Advance(0), Advance(0)]);
+    for watch in 0..2 {
+        world.apply(Watch(7, watch, 0));
+    }
+    assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 5));
+    play(&mut world, &[Fail(0, Failure::Never)]);
+    assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 2));
 }
 
 /// The event of a deletion mostly comes before its reply. A read of all own keys each time would be quadratic.

@@ -43,14 +43,16 @@ pub(crate) struct EngineConfig {
 pub(crate) struct Limits {
     /// How many keys a request lists while it creates one. All other writes to etcd wait meanwhile.
     pub(crate) list: usize,
-    /// How many keys a request deletes. etcd allows 128 operations.
+    /// A queue with more keys is long: its waiters list parts of it.
+    pub(crate) long: usize,
+    /// How many keys a request deletes or probes. etcd allows 128 operations.
     pub(crate) batch: usize,
     /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
     pub(crate) turns: usize,
 }
 
 impl Limits {
-    pub(crate) const USUAL: Self = Self { list: 48, batch: 100, turns: 64 };
+    pub(crate) const USUAL: Self = Self { list: 48, long: 256, batch: 100, turns: 64 };
 }
 
 /// What a caller asks for.
@@ -199,6 +201,10 @@ pub(crate) enum Op {
     CheckKind,
     /// Lists the newest keys that were created up to `until`. Without values, etcd 3.7 reads only its index.
     List { until: Revision, limit: usize, values: bool },
+    /// The same for the keys whose names begin with so many digits of the session's lease.
+    ListPart { digits: usize, until: Revision, limit: usize, values: bool },
+    /// Reads these keys, all at one revision.
+    Probe(Vec<Key>),
     /// Lists the session's own keys in a lane.
     ListOwn(Lane),
     /// Deletes keys, and rewrites the fence if asked to.

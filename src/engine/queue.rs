@@ -7,6 +7,7 @@
 mod enter;
 mod learn;
 mod leave;
+mod long;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -116,6 +117,8 @@ enum Step {
 struct Facts {
     /// How many keys the queue had when it was last listed.
     length: usize,
+    /// An answer that would have told the length was lost, perhaps because the queue is long. So it counts as long.
+    length_is_doubted: bool,
     /// An exclusive place has held, and the queue was long whenever a place entered since. So it has kept its kind.
     is_familiar: bool,
     /// All keys that the line lacks were gone at this revision. So the room that the line shows existed by then.
@@ -154,6 +157,8 @@ struct Waits {
     read: Option<PendingRead>,
     /// Lists in a row that have left the question open.
     inconclusive_lists: u32,
+    /// The last part of a long queue that was listed.
+    part: Option<Part>,
     young: Young,
     /// For each lane: own keys that are not young may have been deleted unnoticed after this revision.
     unwatched: PerLane<Option<Revision>>,
@@ -165,6 +170,15 @@ struct PendingRead {
     request: RequestId,
     /// How many sweeps have passed since it was sent.
     sweeps: u32,
+    /// It is sent again after so many sweeps.
+    copy_after: &'static [u32],
+}
+
+/// The keys whose names begin with so many digits of the session's lease, as they were listed for a place.
+#[derive(Clone, Copy)]
+struct Part {
+    place: PlaceId,
+    digits: usize,
 }
 
 /// The places whose keys need no watch yet. A place is young until the third sweep after it entered: for 100 to 150 ms.
@@ -271,7 +285,7 @@ impl Queue {
         let Some(place) = self.places.get(&id) else { return };
         let is_its_own = |request: &Request| match &request.op {
             Op::Leave { keys, .. } => keys.contains(&place.key),
-            Op::List { .. } | Op::ListOwn(_) => false,
+            Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_) => false,
             _ => request.place == id,
         };
         if let Some((&request, _)) = self.requests.iter().find(|(_, sent)| is_its_own(&sent.request)) {
@@ -306,7 +320,7 @@ impl Queue {
         let Some(read) = &mut self.waits.read else { return };
         read.sweeps += 1;
         // All waiters depend on this read, and the member that was asked may hang.
-        if SWEEPS_UNTIL_COPY.contains(&read.sweeps) {
+        if read.copy_after.contains(&read.sweeps) {
             let request = read.request;
             self.copy(context, request);
         }
@@ -343,7 +357,9 @@ impl Queue {
             Op::Enter { .. } | Op::Peek { .. } | Op::Fence | Op::CheckKind => {
                 self.step_answered(context, &request, reply)
             }
-            Op::List { .. } | Op::ListOwn(_) => self.read_answered(context, &request, reply),
+            Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_) => {
+                self.read_answered(context, &request, reply)
+            }
             Op::Leave { .. } => self.deletion_answered(context, &request, reply),
         }
     }

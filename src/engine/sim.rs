@@ -11,7 +11,8 @@
 //!    key, and every place knows how it stands.
 //! 4. Cleanliness: a place that is forgotten has no key, and never gets one. In the end, nothing is left anywhere.
 //! 5. Every place and every lease ends for a reason.
-//! 6. Frugality: no session reads again and again without having heard something else since.
+//! 6. Frugality: no session reads again and again without having heard something else since. No place lists all keys
+//!    while the keys of its part leave no room.
 //!
 //! # What is imitated
 //!
@@ -20,6 +21,7 @@
 
 mod etcd;
 pub(super) mod event;
+mod parts;
 pub(super) mod plan;
 mod promises;
 mod run;

@@ -36,10 +36,16 @@ impl Request {
             Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
             Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
             Op::CheckKind => get(GetOptions::new().with_prefix()),
-            Op::List { until, limit, .. } => get(self
-                .range(*limit)
-                .with_max_create_revision(*until)
-                .with_sort(SortTarget::Create, SortOrder::Descend)),
+            Op::List { until, limit, .. } => get(self.newest(*until, *limit)),
+            Op::ListPart { digits, until, limit, .. } => {
+                let part = self.name.part(self.config.lease, *digits);
+                Call::Get(part.start, self.newest(*until, *limit).with_range(part.end))
+            }
+            Op::Probe(keys) => {
+                let options = (!self.reads_values()).then(|| GetOptions::new().with_keys_only());
+                let gets = keys.iter().map(|key| TxnOp::get(key.to_vec(), options.clone()));
+                Call::Txn(Txn::new().and_then(gets.collect::<Vec<_>>()))
+            }
             Op::ListOwn(lane) => {
                 let own = self.name.own(lane.prefix(), self.config.lease);
                 Call::Get(own.to_vec(), GetOptions::new().with_prefix().with_keys_only())
@@ -82,6 +88,11 @@ impl Request {
                 (_, [found]) if found.mod_revision() == self.fence => Reply::Listed(listing(2)?),
                 (_, found) => Reply::Fenced(found.first().map(KeyValue::mod_revision)),
             },
+            Op::Probe(keys) if keys.len() != ranges.len() => return None,
+            Op::Probe(_) => {
+                let keys: Vec<_> = ranges.iter().flat_map(|range| self.listing(range, at).keys).collect();
+                Reply::Listed(Listing { at, length: keys.len(), keys, cut: None })
+            }
             Op::Leave { keys, .. } if keys.len() != existed.len() => return None,
             _ => Reply::Written { at, existed },
         })
@@ -130,12 +141,17 @@ impl Request {
 
     /// The values of candidates decide nothing, and may be large.
     fn reads_values(&self) -> bool {
-        self.rule.kind != Kind::Election && !matches!(self.op, Op::List { values: false, .. })
+        self.rule.kind != Kind::Election
+            && !matches!(self.op, Op::List { values: false, .. } | Op::ListPart { values: false, .. })
     }
 
     fn range(&self, limit: usize) -> GetOptions {
         let options = GetOptions::new().with_range(self.end()).with_limit(i32::try_from(limit).unwrap_or(0).into());
         if self.reads_values() { options } else { options.with_keys_only() }
+    }
+
+    fn newest(&self, until: Revision, limit: usize) -> GetOptions {
+        self.range(limit).with_max_create_revision(until).with_sort(SortTarget::Create, SortOrder::Descend)
     }
 
     fn listing(&self, range: &GetResponse, at: Revision) -> Listing {

@@ -3,14 +3,17 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
+use etcd_client::proto::PbRangeRequest;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, Full};
+use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
@@ -20,6 +23,8 @@ use tower::ServiceExt as _;
 
 /// The path of a transaction.
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// What Envoy 1.40 answers if its member goes away, before or after it has got the request.
 pub(crate) const ENVOY: Says = Says::Status(
@@ -61,13 +66,14 @@ pub(crate) struct Mesh {
 struct Sidecar {
     member: Channel,
     plan: Mutex<Plan>,
+    ranges: Mutex<Vec<Range<Vec<u8>>>>,
 }
 
 impl Mesh {
     /// Starts a proxy that passes everything on to `member`.
     pub(crate) async fn start(member: &str) -> io::Result<Self> {
         let member = Channel::from_shared(format!("http://{member}")).map_err(io::Error::other)?.connect_lazy();
-        let sidecar = Arc::new(Sidecar { member, plan: Mutex::new(Box::new(|_| None)) });
+        let sidecar = Arc::new(Sidecar { member, plan: Mutex::new(Box::new(|_| None)), ranges: Mutex::default() });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let endpoint = listener.local_addr()?.to_string();
         let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
@@ -80,6 +86,11 @@ impl Mesh {
         *self.sidecar.plan.lock().expect("no plan panics") = Box::new(plan);
     }
 
+    /// Returns the ranges of all reads so far, apart from those in transactions.
+    pub(crate) fn ranges(&self) -> Vec<Range<Vec<u8>>> {
+        self.sidecar.ranges.lock().expect("nobody panics").clone()
+    }
+
     pub(crate) fn answer_next_txn(&self, says: Says, fate: Fate) {
         let mut once = Some((says, fate));
         self.follow(move |path| once.take_if(|_| path == TXN));
@@ -87,6 +98,7 @@ impl Mesh {
 }
 
 async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Response {
+    let request = if request.uri().path() == RANGE { note_range(&sidecar, request).await } else { request };
     let planned = (sidecar.plan.lock().expect("no plan panics"))(request.uri().path());
     let member = sidecar.member.clone();
     let Some((says, fate)) = planned else {
@@ -108,6 +120,16 @@ async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Respons
         }
     }
     says.response()
+}
+
+async fn note_range(sidecar: &Sidecar, request: Request) -> Request {
+    let (head, body) = request.into_parts();
+    let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
+    // gRPC puts five bytes before each message.
+    if let Some(Ok(read)) = body.get(5..).map(PbRangeRequest::decode) {
+        sidecar.ranges.lock().expect("nobody panics").push(read.key..read.range_end);
+    }
+    Request::from_parts(head, body.into())
 }
 
 /// Returns when etcd has begun to answer, or cannot be reached.

@@ -11,6 +11,7 @@ mod exclusion;
 mod fencing;
 mod hanging;
 mod job_status;
+mod long_queues;
 mod multi;
 mod named;
 mod names;

@@ -138,8 +138,12 @@ impl Queue {
                 self.resume(context, id);
             }
         }
-        let Some(listing) = listing else { return };
-        self.facts.length = listing.length;
+        let Some(listing) = listing else {
+            // If it asked for a list, an earlier request has created the key, and that answer is missing.
+            self.facts.length_is_doubted |= matches!(sent.op, Op::Enter { mode: EnterMode::Listing(_), .. });
+            return;
+        };
+        self.learn_length(listing.length);
         self.facts.is_familiar &= listing.length > context.config.limits.list;
         // In key order, a list that was cut off does not say who is next.
         if listing.cut.is_none() {

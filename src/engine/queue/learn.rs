@@ -4,7 +4,7 @@
 //! 2. A list proves a deletion only for keys that it would have shown, and that were not seen later.
 //! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
 
-use super::{Context, Facts, Place, Queue, Stage, Step, TRIES};
+use super::{Context, Facts, Part, Place, Queue, Stage, Step, TRIES};
 use crate::engine::line::{Absence, Span, UNSEEN};
 use crate::engine::messages::{Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request};
 use crate::engine::rule::PerLane;
@@ -18,10 +18,14 @@ impl Queue {
             (Reply::Listed(listing), &Op::List { until, .. }) => {
                 // Of the oldest revision in a list that was cut off, there may be more keys.
                 let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
-                self.facts.length = listing.length;
+                self.learn_length(listing.length);
                 self.waits.inconclusive_lists += 1;
                 self.learn(context, request, listing, span);
             }
+            (Reply::Listed(listing), &Op::ListPart { digits, .. }) => {
+                self.part_listed(context, Part { place: request.place, digits }, listing);
+            }
+            (Reply::Listed(listing), Op::Probe(asked)) => self.probed(context, asked, listing),
             (Reply::Listed(Listing { at, keys, .. }), &Op::ListOwn(lane)) => {
                 for listed in keys {
                     // This list has no values.
@@ -39,6 +43,11 @@ impl Queue {
                 }
                 self.listed_at(request, at);
             }
+            (Reply::Failed(Failure::Unknown), Op::List { .. }) if self.may_have_grown_long(context) => {
+                self.facts.length_is_doubted = true;
+            }
+            // The next probe is shorter.
+            (Reply::Failed(Failure::Never), Op::Probe(keys)) if keys.len() > 2 => self.exits.refused = Some(keys.len()),
             (Reply::Failed(Failure::Never), _) => match self.first() {
                 Some((_, first)) if first == request.place => self.end(context, first, End::Refused),
                 Some(_) => {}
@@ -168,7 +177,10 @@ impl Queue {
             self.conclude(context, id, Reply::Failed(Failure::Unknown));
         }
         self.line.forget(|key| self.owners.contains_key(key));
-        self.facts = Facts::default();
+        // The length proves nothing. It keeps the waiters of a long queue from listing all keys at the same moment.
+        let Facts { length, length_is_doubted, .. } = self.facts;
+        self.facts = Facts { length, length_is_doubted, ..Facts::default() };
+        self.waits.part = None;
         for from in self.waits.watches.values_mut() {
             *from = None;
         }

@@ -48,9 +48,13 @@ impl Queue {
         }
     }
 
+    /// Returns how many keys fit into a transaction. etcd may allow fewer operations than usual.
+    pub(super) fn batch_size(&self, context: &Context) -> usize {
+        self.exits.refused.map_or(context.config.limits.batch, |refused| (refused / 2).max(1))
+    }
+
     pub(super) fn send_deletions(&mut self, context: &mut Context) {
-        // etcd may allow fewer operations in a transaction than usual.
-        let size = self.exits.refused.map_or(context.config.limits.batch, |refused| (refused / 2).max(1));
+        let size = self.batch_size(context);
         loop {
             let (keys, fence) = if !self.exits.fenced.is_empty() {
                 (&mut self.exits.fenced, true)

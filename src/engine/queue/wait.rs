@@ -17,7 +17,7 @@ use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::name::{Key, Revision};
 
 /// What the line says about a place that waits.
-enum Outlook {
+pub(super) enum Outlook {
     Free,
     /// These keys are in its way, the newest first. Unless `is_enough`, it should know one more.
     Blocked {
@@ -30,7 +30,7 @@ enum Outlook {
 
 /// Whether a watch would tell of the deletion of a key, from the best to the worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Cover {
+pub(super) enum Cover {
     Whole,
     /// The watch began after the key was last seen.
     Late,
@@ -41,7 +41,7 @@ impl Queue {
     /// Lets all hold who can, the oldest first. Then sees to it that the first one who cannot hears when it can.
     pub(super) fn serve_waiters(&mut self, context: &mut Context) {
         while let Some((created, id)) = self.first() {
-            let outlook = self.outlook(created, self.places[&id].rule);
+            let outlook = self.outlook((created, id));
             let can_hold = matches!(outlook, Outlook::Free) && self.surely_exists(id);
             if !can_hold {
                 return self.keep_waiting(context, (created, id), outlook);
@@ -68,7 +68,7 @@ impl Queue {
     }
 
     /// Reads or watches whatever the first place still has to know before it can hold.
-    fn keep_waiting(&mut self, context: &mut Context, first @ (created, id): (Revision, PlaceId), outlook: Outlook) {
+    fn keep_waiting(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId), outlook: Outlook) {
         let rule = self.places[&id].rule;
         let is_deleting = !self.exits.batches.is_empty();
         match outlook {
@@ -77,8 +77,9 @@ impl Queue {
             Outlook::Free if self.own_cover(id) == Cover::Whole && is_deleting => {}
             Outlook::Free => self.read(context, id, Op::ListOwn(rule.lane())),
             Outlook::Blocked { by, is_enough } => self.follow(context, first, &by, is_enough),
+            Outlook::Unknown if self.next_part(context, first).is_some() => self.list(context, first),
             // One list serves all places that wait by now.
-            Outlook::Unknown if self.waits.places.len() > 1 && self.line.complete_for(rule).until < created - 1 => {
+            Outlook::Unknown if self.waits.places.len() > 1 && !self.is_listed(first) => {
                 self.read(context, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
             }
             Outlook::Unknown => self.list(context, first),
@@ -87,14 +88,13 @@ impl Queue {
     }
 
     /// Adds up the weights of the keys before a place, the newest first.
-    fn outlook(&self, created: Revision, rule: Rule) -> Outlook {
-        let Span { since, until } = self.line.complete_for(rule);
-        if until < created - 1 {
-            return Outlook::Unknown;
+    fn outlook(&self, first @ (created, id): (Revision, PlaceId)) -> Outlook {
+        if !self.is_listed(first) {
+            return self.outlook_by_part(first);
         }
-        // Keys that a receipt has released are in nobody's way, unless the place is a candidate.
-        let receipt_counts = rule.hands_over() && self.facts.released_until < created;
-        let released = if receipt_counts { self.facts.released_until } else { 0 };
+        let rule = self.places[&id].rule;
+        let since = self.line.complete_for(rule).since;
+        let released = self.released_for(created, rule);
         let has_all = since <= released;
         let mut ahead = self.line.ahead(rule, Span { since: since.max(released), until: created - 1 });
         let mut weight = 0;
@@ -112,6 +112,13 @@ impl Queue {
             by.push(spare.clone());
         }
         Outlook::Blocked { by, is_enough: has_all || !wants_spare || spare.is_some() }
+    }
+
+    /// Returns the create revision up to which a receipt has taken all keys out of the way of a place. No receipt does
+    /// that for a candidate.
+    pub(super) fn released_for(&self, created: Revision, rule: Rule) -> Revision {
+        let receipt_counts = rule.hands_over() && self.facts.released_until < created;
+        if receipt_counts { self.facts.released_until } else { 0 }
     }
 
     /// Returns whether the key of a place has outlived the keys before it. Two things must be true:
@@ -145,13 +152,7 @@ impl Queue {
     }
 
     /// Watches the keys that are in the way of the first place, and reads what the watches cannot tell.
-    fn follow(
-        &mut self,
-        context: &mut Context,
-        first @ (_, id): (Revision, PlaceId),
-        by: &[Listed],
-        mut is_enough: bool,
-    ) {
+    fn follow(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId), by: &[Listed], is_enough: bool) {
         let rule = self.places[&id].rule;
         self.check_kind(id, by);
         self.tell_blocked(context, id, by);
@@ -160,14 +161,14 @@ impl Queue {
         let is_new = self.waits.followed != Some(id);
         self.waits.followed = Some(id);
         let mut cover = Cover::Whole;
+        let mut has_unwatched = false;
         for Listed { key, .. } in by.iter().filter(|listed| !self.owners.contains_key(&listed.key)) {
-            if let Entry::Vacant(watch) = self.waits.watches.entry(key.clone()) {
-                // A newer key has gone, so this one has probably gone before.
-                if !is_new && self.line.seen(key) < self.facts.others_gone_at {
-                    is_enough = false;
+            if !self.waits.watches.contains_key(key) {
+                if !is_new && self.is_probably_gone(key) {
+                    has_unwatched = true;
                     continue;
                 }
-                watch.insert(None);
+                self.waits.watches.insert(key.clone(), None);
                 let output = if self.own.contains(key) {
                     Output::WatchOwn(key.clone(), None)
                 } else {
@@ -180,13 +181,21 @@ impl Queue {
         if !is_enough {
             return self.list(context, first);
         }
+        if has_unwatched {
+            return self.close_gaps(context, first);
+        }
         self.waits.inconclusive_lists = 0;
         // One read for all watches, when the last of them has begun.
         match (cover, self.own_cover(id)) {
-            (Cover::Late, Cover::Whole | Cover::Late) => self.list(context, first),
+            (Cover::Late, Cover::Whole | Cover::Late) => self.close_gaps(context, first),
             (Cover::Whole, Cover::Late) => self.read(context, id, Op::ListOwn(rule.lane())),
             _ => {}
         }
+    }
+
+    /// If a newer key has gone since this one was seen, this one has probably gone before.
+    pub(super) fn is_probably_gone(&self, key: &Key) -> bool {
+        self.line.seen(key) < self.facts.others_gone_at
     }
 
     /// Tells the new waiters that the lock is not free. Tells the first place once of a key that may have no lease.
@@ -202,20 +211,24 @@ impl Queue {
         }
     }
 
-    fn list(&mut self, context: &mut Context, (until, id): (Revision, PlaceId)) {
+    pub(super) fn list(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
         let limit = self.places[&id].rule.holders_and(3 + self.places.len() - self.waits.places.len());
         let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.inconclusive_lists));
-        // Values tell kinds, weights and seals.
-        let values = !self.facts.is_familiar || !self.places[&id].rule.is_exclusive() || context.config.is_direct;
-        self.read(context, id, Op::List { until, limit, values });
+        // Values tell kinds, weights and seals. A place that has waited for keys of a part has checked their kind.
+        let has_waited_by_part = self.last_part(id).is_some() && self.waits.followed == Some(id);
+        let knows_kind = self.facts.is_familiar || has_waited_by_part;
+        let values = !knows_kind || !self.places[&id].rule.is_exclusive() || context.config.is_direct;
+        let op = self.next_list(context, first, limit, values);
+        self.read(context, id, op);
     }
 
-    fn read(&mut self, context: &mut Context, id: PlaceId, op: Op) {
+    pub(super) fn read(&mut self, context: &mut Context, id: PlaceId, op: Op) {
         if self.waits.read.is_none() && context.turns > 0 {
+            let copy_after = self.copies_of(context, &op);
             let request = self.send(context, id, op);
-            self.waits.read = Some(PendingRead { request, sweeps: 0 });
+            self.waits.read = Some(PendingRead { request, sweeps: 0, copy_after });
         }
     }
 
@@ -291,7 +304,7 @@ impl Queue {
         self.cover(&self.own[rule.lane()], self.line.seen(key))
     }
 
-    fn cover(&self, watch: &Key, seen: Revision) -> Cover {
+    pub(super) fn cover(&self, watch: &Key, seen: Revision) -> Cover {
         match self.waits.watches.get(watch) {
             Some(Some(from)) if *from <= seen => Cover::Whole,
             Some(Some(_)) => Cover::Late,

@@ -191,6 +191,7 @@ impl World {
             }
         };
         self.tell(|| format!("    {s}: reply to {}: {reply:?}", request.id));
+        self.note_part(s, &request, &reply);
         if matches!(reply, Reply::Failed(_)) {
             self.report(s, |engine| engine.pass_turn(&request));
         }
@@ -220,6 +221,7 @@ impl World {
             }
         }
         session.is_unaware = false;
+        session.part = None;
         self.report(s, Engine::interrupted);
     }
 

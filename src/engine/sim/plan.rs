@@ -105,18 +105,27 @@ impl Plan {
     pub(super) fn of(seed: u64) -> Self {
         let mut rng = Rng::with_seed(!seed);
         let tasks = CASTS[rng.usize(..CASTS.len())];
-        Self {
+        let mut plan = Self {
             tasks,
             sessions: [1, 2, 2, 3, 3, tasks.len()][rng.usize(..6)],
             rounds: rng.u8(1..=3),
             go_clients: rng.usize(..4).saturating_sub(1),
             tries: [0, 0, 1, 3][rng.usize(..4)],
             nested: if rng.u8(..5) == 0 { 2 } else { 0 },
-            limits: if rng.bool() { Limits::USUAL } else { Limits { list: 2, batch: 2, turns: rng.usize(1..4) } },
+            limits: if rng.bool() {
+                Limits::USUAL
+            } else {
+                Limits { list: 2, batch: 2, turns: rng.usize(1..4), ..Limits::USUAL }
+            },
             is_direct: rng.u8(..3) == 0,
             hides_leases: rng.bool(),
             lags: rng.bool(),
             faults: WEATHERS[rng.usize(..WEATHERS.len())],
+        };
+        if plan.limits.list < Limits::USUAL.list && rng.bool() {
+            plan.limits.long = [0, 2][rng.usize(..2)];
+            plan.limits.batch = rng.usize(2..6);
         }
+        plan
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct Tally {
     /// Grants whose key an operator had taken already.
     void: u64,
     by_receipt: u64,
+    /// Grants to places that have found older keys in a part of the queue.
+    after_part: u64,
     not_free: u64,
     key_gone: u64,
     pub(super) rewinds: u64,
@@ -43,6 +45,7 @@ impl std::ops::AddAssign for Tally {
         self.grants += other.grants;
         self.void += other.void;
         self.by_receipt += other.by_receipt;
+        self.after_part += other.after_part;
         self.not_free += other.not_free;
         self.key_gone += other.key_gone;
         self.rewinds += other.rewinds;
@@ -94,6 +97,7 @@ impl World {
         assert!(place.ended.is_none(), "task {t} holds after its end");
         self.ledger.tally.grants += 1;
         self.ledger.tally.by_receipt += u64::from(cause == Some(Cause::Receipt));
+        self.ledger.tally.after_part += u64::from(place.has_part);
         let counts = |record: &Record| record.created < created && !self.is_given(place, record);
         assert!(self.has_room(place, &self.etcd.store.live, counts), "task {t} holds without room");
         if self.stands(place) {
@@ -209,12 +213,12 @@ impl World {
             .any(|(key, created)| *key == place.key && place.created.is_none_or(|own| own == *created))
     }
 
-    fn is_given(&self, place: &Heard, record: &Record) -> bool {
+    pub(super) fn is_given(&self, place: &Heard, record: &Record) -> bool {
         let is_lock = self.tasks[place.task].wish.rule.kind != Kind::Election;
         is_lock && self.ledger.given.contains(&(record.key.clone(), record.created))
     }
 
-    fn has_room(&self, place: &Heard, records: &Records, counts: impl Fn(&Record) -> bool) -> bool {
+    pub(super) fn has_room(&self, place: &Heard, records: &Records, counts: impl Fn(&Record) -> bool) -> bool {
         let Wish { name, rule, .. } = &self.tasks[place.task].wish;
         let weight = |record: &Record| match record.key.strip_prefix(name.prefix().as_bytes()) {
             None => 0,

@@ -5,12 +5,15 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use super::etcd;
+use super::parts::SimPart;
 use super::plan::Plan;
 use super::promises::Ledger;
 use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
-use crate::engine::messages::{End, EngineConfig, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish};
+use crate::engine::messages::{
+    End, EngineConfig, Limits, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId, WaitMode, Wish,
+};
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
 use crate::name::{Key, KeyNumbers, Name, Revision, fence_key};
@@ -59,6 +62,10 @@ pub(super) struct SimSession {
     pub(super) is_unaware: bool,
     /// Reads since it heard anything else.
     pub(super) idle_reads: u32,
+    /// The last part that it has asked for. It is forgotten if a place enters or the stream breaks.
+    pub(super) part: Option<SimPart>,
+    /// The newest request of its engine.
+    pub(super) last_request: RequestId,
 }
 
 pub(in crate::engine) struct Task {
@@ -80,6 +87,8 @@ pub(super) struct Heard {
     pub(super) asked: Revision,
     pub(super) created: Option<Revision>,
     pub(super) is_behind: bool,
+    /// A part of the queue has shown older keys.
+    pub(super) has_part: bool,
     pub(super) is_granted: bool,
     pub(super) is_doubted: bool,
     pub(super) ended: Option<End>,
@@ -139,7 +148,10 @@ impl World {
 
     pub(super) fn grant_lease(&mut self, s: usize) {
         self.last_id += 1;
-        let lease = self.last_id;
+        // In a long queue, leases begin with 10, 11 or 20. So some share a part, and some do not.
+        let is_long = self.plan.limits.long < Limits::USUAL.long;
+        let digits = if is_long { [0, 0x01, 0, 0x10][self.last_id as usize % 4] } else { 0 };
+        let lease = self.last_id + (digits << 28);
         let fence_key = fence_key("", lease);
         etcd::grant(&mut self.etcd, lease);
         etcd::put(&mut self.etcd, std::slice::from_ref(&fence_key), lease);
@@ -147,6 +159,8 @@ impl World {
         let config = EngineConfig { lease, fence_key, fence_value: "".into(), is_direct, limits };
         let session = &mut self.sessions[s];
         session.lease = lease;
+        session.part = None;
+        session.last_request = 0;
         let mut engine = Engine::new(config, session.numbers.clone());
         engine.learn_fence(self.etcd.store.revision);
         session.engine = Some(engine);
@@ -199,6 +213,7 @@ impl World {
             asked: self.etcd.store.revision,
             created: None,
             is_behind: false,
+            has_part: false,
             is_granted: false,
             is_doubted: false,
             ended: None,
@@ -259,12 +274,16 @@ impl World {
         let session = &mut self.sessions[s];
         match output {
             Output::Send(request) => {
-                session.idle_reads += u32::from(matches!(request.op, Op::List { .. } | Op::ListOwn(_)));
+                let is_read =
+                    matches!(request.op, Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_));
+                session.idle_reads += u32::from(is_read);
                 assert!(
                     session.idle_reads < 16 || session.stream.state != StreamState::Open,
                     "session {s} reads again and again"
                 );
-                self.packets.push(Packet { session: s, request, sent: session.history, reply: None });
+                let sent = session.history;
+                self.check_read(s, &request);
+                self.packets.push(Packet { session: s, request, sent, reply: None });
             }
             Output::Watch(key) => session.stream.watch(&key, Scope::Key, None),
             Output::WatchOwn(key, after) => session.stream.watch(&key, Scope::Deletions, after),
@@ -278,6 +297,9 @@ impl World {
 
     fn told(&mut self, s: usize, id: PlaceId, event: &PlaceEvent) {
         self.check_event(s, id, event);
+        if matches!(event, PlaceEvent::Entered { .. }) {
+            self.sessions[s].part = None;
+        }
         let place = self.sessions[s].places.get_mut(&id).expect("it is not forgotten");
         match *event {
             PlaceEvent::Entered { created, .. } => place.created = Some(created),

@@ -1,0 +1,164 @@
+//! How a place waits in a long queue without listing it.
+//!
+//! For a list in the order of creation, etcd reads every key of the range, whatever the limit. If every waiter listed
+//! the whole queue, thousands of sessions would keep etcd too busy to renew their leases.
+//!
+//! 1. Any older keys that leave no room prove that a place has to wait. So the place lists a *part* of the queue: the
+//!    keys whose names begin like its own. Leases are random, so two digits select about 1/128 of the keys, and one
+//!    digit 1/8.
+//! 2. When a part leaves room, the place lists the next larger one, and at last all keys. By then it is near the front,
+//!    so the hand-offs pace these lists.
+//! 3. A part only adds keys to the line. It completes nothing, so no place holds by a part.
+//! 4. A *probe* reads single keys, where a short queue would be listed again. It removes only keys that it has asked for.
+
+use super::wait::{Cover, Outlook};
+use super::{Context, Part, Queue, SWEEPS_UNTIL_COPY};
+use crate::engine::line::{Absence, Span};
+use crate::engine::messages::{Cause, Listed, Listing, Op, PlaceId};
+use crate::name::{Key, Revision};
+
+/// A lease has 63 bits, so one digit divides a queue into about so many parts.
+const PARTS_OF_ONE_DIGIT: usize = 8;
+
+/// A list returns so many times more keys than a short queue needs. Then it is not repeated if some waiters give up.
+const RESERVE_OF_PART: usize = 4;
+const RESERVE_OF_WHOLE: usize = 16;
+
+impl Queue {
+    pub(super) fn is_long(&self, context: &Context) -> bool {
+        self.facts.length_is_doubted || self.facts.length > context.config.limits.long
+    }
+
+    /// Returns whether a list of all keys has reached up to a place.
+    pub(super) fn is_listed(&self, (created, id): (Revision, PlaceId)) -> bool {
+        self.line.complete_for(self.places[&id].rule).until >= created - 1
+    }
+
+    /// Returns the digits of the last part that was listed for a place.
+    pub(super) fn last_part(&self, id: PlaceId) -> Option<usize> {
+        self.waits.part.filter(|part| part.place == id).map(|part| part.digits)
+    }
+
+    /// Returns the digits of the part that a place lists next, or `None` if it lists all keys.
+    pub(super) fn next_part(&self, context: &Context, first @ (_, id): (Revision, PlaceId)) -> Option<usize> {
+        if !self.is_long(context) || self.is_listed(first) {
+            return None;
+        }
+        let one_digit_is_long = self.facts.length / PARTS_OF_ONE_DIGIT > context.config.limits.long;
+        match self.last_part(id) {
+            None if one_digit_is_long || self.facts.length_is_doubted => Some(2),
+            None | Some(2) => Some(1),
+            Some(_) => None,
+        }
+    }
+
+    /// Returns the request that lists the next part, or all keys.
+    pub(super) fn next_list(
+        &self,
+        context: &Context,
+        first @ (until, _): (Revision, PlaceId),
+        limit: usize,
+        values: bool,
+    ) -> Op {
+        match self.next_part(context, first) {
+            Some(digits) => Op::ListPart { digits, until, limit: limit.saturating_mul(RESERVE_OF_PART), values },
+            None if self.is_long(context) => Op::List { until, limit: limit.saturating_mul(RESERVE_OF_WHOLE), values },
+            None => Op::List { until, limit, values },
+        }
+    }
+
+    pub(super) fn part_listed(&mut self, context: &mut Context, part: Part, Listing { at, keys, .. }: Listing) {
+        for listed in keys {
+            self.saw(context, listed, at);
+        }
+        self.waits.part = Some(part);
+    }
+
+    /// Adds up the weights of the keys before a place that no list of all keys has reached.
+    pub(super) fn outlook_by_part(&self, first @ (_, id): (Revision, PlaceId)) -> Outlook {
+        if self.last_part(id).is_none() {
+            return Outlook::Unknown;
+        }
+        let rule = self.places[&id].rule;
+        let mut weight = 0;
+        let mut by = Vec::new();
+        for listed in self.older_keys(first) {
+            weight += rule.weigh(listed.stated);
+            by.push(listed.clone());
+            if !rule.has_room(weight) {
+                return Outlook::Blocked { by, is_enough: true };
+            }
+        }
+        Outlook::Unknown
+    }
+
+    /// Returns the keys that a place waits for, the newest first. A part removes no key from the line. So until all keys
+    /// are listed, a key counts only if it was seen after the place entered.
+    fn older_keys(&self, first @ (created, id): (Revision, PlaceId)) -> impl Iterator<Item = &Listed> {
+        let rule = self.places[&id].rule;
+        let is_listed = self.is_listed(first);
+        let older = self.line.ahead(rule, Span { since: self.released_for(created, rule), until: created - 1 });
+        older.filter(move |listed| is_listed || self.line.seen(&listed.key) >= created)
+    }
+
+    /// Finds out which keys before a place were deleted while no watch covered them.
+    pub(super) fn close_gaps(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
+        if !self.is_long(context) {
+            return self.list(context, first);
+        }
+        let has_gap = |key: &Key| {
+            if self.waits.watches.contains_key(key) {
+                self.cover(key, self.line.seen(key)) == Cover::Late
+            } else {
+                self.is_probably_gone(key)
+            }
+        };
+        let others = self.older_keys(first).map(|listed| &listed.key).filter(|key| !self.owners.contains_key(*key));
+        // The place's own key takes one operation of the transaction.
+        let room = self.batch_size(context).max(2) - 1;
+        let mut keys: Vec<Key> = others.filter(|key| has_gap(key)).take(room).cloned().collect();
+        keys.push(self.places[&id].key.clone());
+        self.read(context, id, Op::Probe(keys));
+    }
+
+    pub(super) fn probed(&mut self, context: &mut Context, asked: &[Key], Listing { at, keys, .. }: Listing) {
+        for key in asked {
+            match keys.iter().find(|listed| listed.key == *key) {
+                Some(listed) => {
+                    self.saw(context, listed.clone(), at);
+                }
+                None => self.gone(context, key, Absence { until: at, at }),
+            }
+        }
+        self.facts.cause = Some(Cause::List);
+    }
+
+    /// Returns after how many sweeps a read without an answer is sent again. Far back in a queue there is no hurry, and
+    /// copies would add to the load that has made the read slow.
+    pub(super) fn copies_of(&self, context: &Context, read: &Op) -> &'static [u32] {
+        let is_near = |first @ (_, id): (Revision, PlaceId)| {
+            self.is_listed(first) || self.last_part(id).is_some() && matches!(read, Op::List { .. })
+        };
+        if self.first().is_none_or(is_near) {
+            &SWEEPS_UNTIL_COPY
+        } else if self.may_have_grown_long(context) {
+            &[]
+        } else if self.facts.length_is_doubted {
+            // The queue may be short, and a member may hang.
+            &SWEEPS_UNTIL_COPY[..1]
+        } else {
+            &SWEEPS_UNTIL_COPY
+        }
+    }
+
+    /// Returns whether the queue had more keys than a place lists when it enters. If thousands of sessions ask at once,
+    /// it is long by the time that etcd serves the next read.
+    pub(super) fn may_have_grown_long(&self, context: &Context) -> bool {
+        self.facts.length > context.config.limits.list
+    }
+
+    pub(super) fn learn_length(&mut self, length: usize) {
+        self.facts.length = length;
+        self.facts.length_is_doubted = false;
+    }
+}

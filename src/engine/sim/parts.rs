@@ -1,0 +1,58 @@
+//! The second half of promise 6: no place lists all keys while the keys of its part leave no room.
+
+use super::world::World;
+use crate::engine::messages::{Listed, Op, PlaceId, Reply, Request, RequestId};
+use crate::testing::fake::store::Record;
+
+/// A list of a part of a queue.
+pub(super) enum SimPart {
+    Asked(RequestId),
+    /// The keys that are older than the place.
+    Listed(PlaceId, Vec<Listed>),
+}
+
+impl World {
+    /// A session sends a request.
+    pub(super) fn check_read(&mut self, s: usize, request: &Request) {
+        // A copy was decided on earlier, when the session knew less.
+        let is_copy = request.id <= self.sessions[s].last_request;
+        if is_copy {
+            return;
+        }
+        self.sessions[s].last_request = request.id;
+        match (&request.op, &self.sessions[s].part) {
+            (Op::ListPart { .. }, _) => self.sessions[s].part = Some(SimPart::Asked(request.id)),
+            (Op::List { .. }, Some(SimPart::Listed(id, keys))) if *id == request.place => {
+                let place = &self.sessions[s].places[id];
+                let was_listed = |record: &Record| {
+                    keys.iter().any(|listed| listed.key == record.key && listed.created == record.created)
+                };
+                let counts = |record: &Record| was_listed(record) && !self.is_given(place, record);
+                // A rewind can bring back keys that the session knows to be gone.
+                let may_list = self.has_room(place, &self.etcd.store.live, counts) || self.ledger.tally.rewinds > 0;
+                assert!(may_list, "task {} lists all keys while its part blocks it", place.task);
+                self.sessions[s].part = None;
+            }
+            (Op::List { .. }, _) => self.sessions[s].part = None,
+            _ => {}
+        }
+    }
+
+    /// A reply reaches a session. Of the copies of a request, only the first reply counts.
+    pub(super) fn note_part(&mut self, s: usize, request: &Request, reply: &Reply) {
+        let session = &mut self.sessions[s];
+        let is_awaited = matches!(session.part, Some(SimPart::Asked(id)) if id == request.id);
+        if !is_awaited || request.config.lease != session.lease {
+            return;
+        }
+        session.part = None;
+        if let Reply::Listed(listing) = reply
+            && let Some(place) = session.places.get_mut(&request.place)
+        {
+            let older: Vec<_> =
+                listing.keys.iter().filter(|listed| Some(listed.created) < place.created).cloned().collect();
+            place.has_part |= !older.is_empty();
+            session.part = Some(SimPart::Listed(request.place, older));
+        }
+    }
+}
