@@ -625,3 +625,20 @@ async fn a_proclamation_that_finds_no_key_ends_the_term() -> TestResult {
     })
     .await
 }
+
+/// A store keeps the largest token that it has seen, and compares the next leader's with it.
+#[tokio::test]
+async fn a_token_that_was_stored_compares_as_before() -> TestResult {
+    on_etcd(async |world: &World| {
+        let election = world.session().await?.election("e");
+        let first = election.campaign("").await?.token();
+        let json = serde_json::to_string(&first)?;
+        assert_eq!(json, first.to_string());
+        let next = election.campaign("").await?.token();
+        for stored in [serde_json::from_str(&json)?, tenure::FencingToken::from(i64::from(first))] {
+            assert!(stored == first && stored < next);
+        }
+        Ok(())
+    })
+    .await
+}
