@@ -10,6 +10,7 @@ mod run;
 mod shared;
 mod transfer;
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,9 +93,13 @@ impl Election {
     /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
     /// hands over to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
     ///
-    /// The oldest candidate is still elected first. It leads for the [`min_term`](Self::min_term). Then the candidates
-    /// before the preferred one queue again at the back, as in [`transfer_to`](Leadership::transfer_to), and the term ends
-    /// as in [`step_down`](Self::step_down).
+    /// A leader that gives up in order, as at shutdown or in [`step_down`](Self::step_down), resigns for the candidate with
+    /// the highest priority. The candidates before that one queue again at the back, as in
+    /// [`transfer_to`](Leadership::transfer_to). The leader waits 2 s at most for them, and then resigns in any case.
+    ///
+    /// **After a crash of the leader, the oldest candidate leads, whatever its priority.** It leads for the
+    /// [`min_term`](Self::min_term). Then the candidates before the preferred one queue again, and the term ends as in
+    /// `step_down`.
     ///
     /// The term goes on if the preferred candidate does not answer, or if a candidate before it cannot give way, such as a
     /// Go client. A leader that knows no priorities never hands over.
@@ -122,7 +127,7 @@ impl Election {
     }
 
     /// Sets how long this replica leads before it hands over to a higher [`priority`](Self::priority). It also has to be
-    /// a candidate for this long, without failing renewals, before its own priority counts.
+    /// a candidate for this long, without failing renewals, before its own priority ends the term of another.
     ///
     /// The default is three TTLs, so that a lease has to prove itself. After each term that was shorter than ten times
     /// `min_term`, the replica has to be a candidate twice as long, up to 64 times `min_term`. So a preferred replica that
@@ -131,6 +136,37 @@ impl Election {
     pub fn min_term(mut self, min_term: Duration) -> Self {
         self.preference.min_term = min_term;
         self
+    }
+
+    /// States the priority of a candidate, until it is dropped. This and the next two are the parts of `run` that the
+    /// command needs around a `campaign`. They are no part of the stable interface.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the priority is withdrawn in the background.
+    #[doc(hidden)]
+    pub async fn stand(&self) -> Infallible {
+        self.preference.stand(&self.queue, self.preference.min_term).await
+    }
+
+    /// Completes when the term has lasted its minimum, and a candidate with a higher priority is next in the queue.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, candidates that have moved to the back stay there.
+    #[doc(hidden)]
+    pub async fn outranked(&self, term: &Leadership) {
+        self.preference.outranked(&self.queue, term).await;
+    }
+
+    /// Tries to make the best candidate the next in the queue.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, candidates that have moved to the back stay there.
+    #[doc(hidden)]
+    pub async fn prepare_resignation(&self, term: &Leadership) {
+        priority::prepare_resignation(&self.queue, term).await;
     }
 
     /// Joins the election with `value`, and waits until this candidate leads. All earlier candidates come first.

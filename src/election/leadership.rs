@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
 
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,8 @@ pub struct Leadership {
     /// The key as the last proclamation left it: the next builds on it.
     proclaimed: tokio::sync::Mutex<KeyWriter>,
     pub(super) transferring: tokio::sync::Mutex<()>,
+    /// A candidate with a higher priority was made the next in the queue.
+    pub(super) is_outranked: AtomicBool,
 }
 
 impl Grant for Leadership {
@@ -48,7 +51,13 @@ impl Grant for Leadership {
         });
         let key = KeyWriter::existing(guard.key().to_owned(), guard.token().0, guard.lease());
         let proclaimed = tokio::sync::Mutex::new(key);
-        Self { guard, ending, proclaimed, transferring: tokio::sync::Mutex::default() }
+        Self {
+            guard,
+            ending,
+            proclaimed,
+            transferring: tokio::sync::Mutex::default(),
+            is_outranked: AtomicBool::new(false),
+        }
     }
 }
 

@@ -3,34 +3,40 @@
 //! 1. A candidate announces its priority in a key beside the queue, after a probation in which no renewal failed.
 //! 2. A leader reads these keys after its minimum term, and gives way only to a higher priority than its own.
 //! 3. The leader's work goes on until the preferred candidate has answered and is next in the queue.
-//! 4. A second key, the rank, states the priority without a probation, and also while the replica leads.
+//! 4. A second key, the rank, states the priority without a probation, and also while the replica leads. It counts only
+//!    when a leader gives up anyway: probation is there to spare a good term.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::pending;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::give_way::to_bytes;
 use super::leadership::Leadership;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::is_child;
 use crate::owner::lease_of;
 use crate::printable::printable;
 use crate::queue::queries::{self, Read};
+use crate::queue::waiter::Waiter;
 use crate::retry;
 use crate::session::own_key::OwnKey;
 use crate::session::watch::list::ListWatch;
-use etcd_client::KeyValue;
+use etcd_client::{GetOptions, KeyValue};
 
 /// Where the announcements lie, beside the queue.
 const ROOM: &str = "priority";
 
 /// Where the ranks lie. They have the form of announcements.
 const RANKS: &str = "rank";
+
+/// How long a leader that gives up may take to make the best candidate the next. Nobody works meanwhile.
+const HAND_OVER: Duration = Duration::from_secs(2);
 
 /// A term of so many minimum terms shows that a replica is well.
 const GOOD_TERM: u32 = 10;
@@ -65,8 +71,16 @@ impl Preference {
         }
     }
 
+    /// Tells the leader of a candidate's priority, until this is dropped.
+    pub(super) async fn stand(self, queue: &QueueHandle, probation: Duration) -> Infallible {
+        tokio::select! {
+            never = Box::pin(self.state_rank(queue)) => never,
+            never = self.announce(queue, probation) => never,
+        }
+    }
+
     /// States the replica's rank under each of its leases, until this is dropped.
-    pub(super) async fn state_rank(self, queue: &QueueHandle) -> Infallible {
+    async fn state_rank(self, queue: &QueueHandle) -> Infallible {
         let core = queue.session().core();
         while self.priority > 0
             && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
@@ -83,7 +97,7 @@ impl Preference {
     }
 
     /// Announces a candidate's priority whenever its lease has been safe for `probation`, until this is dropped.
-    pub(super) async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
+    async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
         let core = queue.session().core();
         let mut health = queue.session().health();
         // The campaign reports a bad name and a closed session.
@@ -117,6 +131,13 @@ impl Preference {
 
     /// Completes when the term has lasted its minimum, and a candidate with a higher priority is next in the queue.
     pub(super) async fn outranked(self, queue: &QueueHandle, term: &Leadership) {
+        tokio::select! {
+            never = Box::pin(self.state_rank(queue)) => match never {},
+            () = self.wait_for_better(queue, term) => term.is_outranked.store(true, Ordering::Relaxed),
+        }
+    }
+
+    async fn wait_for_better(self, queue: &QueueHandle, term: &Leadership) {
         sleep(self.min_term).await;
         let mut logged = None;
         let mut delays = retry::delays_up_to(queue.session().ttl());
@@ -139,35 +160,99 @@ impl Preference {
         let mut announcements = ListWatch::over_prefix(core, prefix.clone());
         let mut delays = retry::delays_up_to(queue.session().ttl());
         loop {
-            let better = self.better(&prefix, &announcements.next().await?);
+            let mut better = priorities(&prefix, &announcements.next().await?);
+            better.retain(|_, priority| *priority > self.priority);
             if better.is_empty() {
                 continue;
             }
-            let mut keys = queue.list(Read::Keys).await?;
-            keys.retain(|kv| kv.create_revision() > term.token().0 && better.contains_key(&lease_of(kv)));
-            keys.sort_by_key(|kv| Reverse(better[&lease_of(kv)]));
-            let mut outcome = Ok(());
-            for (heir, _) in queries::candidates(core, &name, &keys).await? {
-                outcome = term.clear_the_way_for(&heir).await;
-                if outcome.is_ok() {
-                    let to = &*printable(heir.identity());
-                    tracing::info!(name = queue.as_str(), to, "the leader hands over to a higher priority");
-                    return Ok(());
-                }
+            let mut keys = behind(queue, term).await?;
+            keys.retain(|kv| better.contains_key(&lease_of(kv)));
+            if let Some(heir) = choose(queue, term, keys, &better).await? {
+                let to = &*printable(heir.identity());
+                tracing::info!(name = queue.as_str(), to, "the leader hands over to a higher priority");
+                return Ok(());
             }
-            outcome?;
             // None of them has a key in the queue at the moment.
             sleep(delays.next()).await;
             announcements.read_again();
         }
     }
+}
 
-    /// Returns the announced priorities above this one, by lease.
-    fn better(self, prefix: &str, announcements: &[KeyValue]) -> HashMap<i64, u32> {
-        let better = |kv: &KeyValue| {
-            let Announcement { priority } = serde_json::from_slice(kv.value()).ok()?;
-            (is_child(prefix, kv.key()) && priority > self.priority).then(|| (lease_of(kv), priority))
-        };
-        announcements.iter().filter_map(better).collect()
+/// Makes the best candidate the next in the queue, before a leader resigns. If that fails, the oldest one leads next.
+pub(super) async fn prepare_resignation(queue: &QueueHandle, term: &Leadership) {
+    if term.is_outranked.load(Ordering::Relaxed) || !queue.session().health().borrow().is_safe() {
+        return;
     }
+    let limit = HAND_OVER.min(queue.session().ttl() / 3);
+    let error = tokio::select! {
+        biased;
+        () = term.ended() => return,
+        chosen = timeout(limit, Box::pin(choose_best(queue, term))) => match chosen {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error,
+            Err(_) => Error::Unknown,
+        },
+    };
+    tracing::info!(name = queue.as_str(), %error, "the leader resigns without choosing its successor");
+}
+
+async fn choose_best(queue: &QueueHandle, term: &Leadership) -> Result<()> {
+    // Earlier releases state no rank.
+    let (mut stated, ranks) = tokio::try_join!(read(queue, ROOM), read(queue, RANKS))?;
+    stated.extend(ranks);
+    if stated.is_empty() {
+        return Ok(());
+    }
+    let mut keys = behind(queue, term).await?;
+    let priority = |kv: &KeyValue| stated.get(&lease_of(kv)).copied().unwrap_or(0);
+    let next = keys.first().map_or(0, priority);
+    keys.retain(|kv| priority(kv) > next);
+    if let Some(heir) = choose(queue, term, keys, &stated).await? {
+        let to = &*printable(heir.identity());
+        tracing::info!(name = queue.as_str(), to, "the leader resigns for the best candidate");
+    }
+    Ok(())
+}
+
+/// Returns the keys of the candidates that wait, in their order.
+async fn behind(queue: &QueueHandle, term: &Leadership) -> Result<Vec<KeyValue>> {
+    let mut keys = queue.list(Read::Keys).await?;
+    keys.retain(|kv| kv.create_revision() > term.token().0);
+    Ok(keys)
+}
+
+/// Makes the best of `keys` that can be reached the next in the queue, and returns it. Of equals, the oldest is the best.
+async fn choose(
+    queue: &QueueHandle,
+    term: &Leadership,
+    mut keys: Vec<KeyValue>,
+    priorities: &HashMap<i64, u32>,
+) -> Result<Option<Waiter>> {
+    keys.sort_by_key(|kv| Reverse(priorities.get(&lease_of(kv))));
+    let mut outcome = Ok(None);
+    for (heir, _) in queries::candidates(queue.session().core(), &*queue.name()?, &keys).await? {
+        match term.clear_the_way_for(&heir).await {
+            Ok(()) => return Ok(Some(heir)),
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}
+
+/// Reads the priorities in `room`.
+async fn read(queue: &QueueHandle, room: &str) -> Result<HashMap<i64, u32>> {
+    let prefix = &*queue.name()?.beside(room);
+    let all = &GetOptions::new().with_prefix();
+    let found = queue.session().core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await }).await?;
+    Ok(priorities(prefix, found.kvs()))
+}
+
+/// Returns the priorities that these keys state, by lease.
+fn priorities(prefix: &str, keys: &[KeyValue]) -> HashMap<i64, u32> {
+    let stated = |kv: &KeyValue| {
+        let Announcement { priority } = serde_json::from_slice(kv.value()).ok()?;
+        is_child(prefix, kv.key()).then(|| (lease_of(kv), priority))
+    };
+    keys.iter().filter_map(stated).collect()
 }

@@ -151,8 +151,8 @@ impl Election {
     /// Ends the present term of a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone.
     ///
     /// The term ends as at shutdown: [`ending`](Leadership::ending) fires, the work has its [`grace`](Self::grace)
-    /// period, and the replica resigns. Then it campaigns again, behind the other candidates. If there are none, it is
-    /// elected again.
+    /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). Then it campaigns
+    /// again, behind the other candidates. If there are none, it is elected again.
     ///
     /// Returns `true` once etcd has confirmed, and `false` if this replica does not lead.
     ///
@@ -202,20 +202,15 @@ impl Election {
         let ttl = session.ttl();
         let mut pauses = retry::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
-        let mut rank = Box::pin(self.preference.state_rank(&self.queue));
         loop {
             let term = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(None),
-                never = &mut rank => match never {},
                 term = self.campaign(value.clone()) => Arc::new(term?),
-                never = self.preference.announce(&self.queue, probation) => match never {},
+                never = self.preference.stand(&self.queue, probation) => match never {},
             };
             let elected = Instant::now();
-            let (outcome, resigned) = tokio::select! {
-                led = self.lead(term, &shutdown, &mut work) => led,
-                never = &mut rank => match never {},
-            };
+            let (outcome, resigned) = self.lead(term, &shutdown, &mut work).await;
             if let WorkEnd::Panicked(panic) = outcome {
                 let message = panic.message();
                 tracing::error!(name = self.name(), message, "the work of a leader has panicked");
@@ -252,7 +247,7 @@ impl Election {
         let stop = async {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = self.preference.outranked(&self.queue, &term) => {}
+                () = self.outranked(&term) => {}
             }
         };
         let work = async {
@@ -261,6 +256,7 @@ impl Election {
         };
         let runner = Runner::under(&term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(stop, work).await;
+        self.prepare_resignation(&term).await;
         match runner.release().await {
             // The work may have handed the leadership over.
             Ok(()) | Err(Error::Lost(Loss::Released)) => {

@@ -8,6 +8,7 @@ use crate::common::etcdctl::Etcdctl;
 use crate::common::log::Log;
 use crate::common::{TestResult, World, equals, on_both, on_etcd, until};
 use tenure::Election;
+use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -26,8 +27,12 @@ struct Fleet {
 impl Fleet {
     /// Returns when the replica is a candidate.
     async fn start(&mut self, name: &'static str, election: &Election) {
+        self.start_until(name, election, CancellationToken::new()).await;
+    }
+
+    async fn start_until(&mut self, name: &'static str, election: &Election, shutdown: CancellationToken) {
         let terms = self.terms.clone();
-        self.replicas.spawn(election.clone().run(name, CancellationToken::new(), move |_| {
+        self.replicas.spawn(election.clone().run(name, shutdown, move |_| {
             terms.lock().unwrap().push(name);
             pending()
         }));
@@ -156,4 +161,67 @@ async fn each_loss_of_the_preferred_leader_costs_two_changes_and_it_returns_late
         Ok(())
     })
     .await
+}
+
+/// No probation and no minimum term is over in this test.
+#[tokio::test]
+async fn a_leader_that_gives_up_in_order_passes_the_canary_over() -> TestResult {
+    on_both(async |world: &World| {
+        let mut fleet = Fleet::default();
+        let shutdown = CancellationToken::new();
+        let ranked = async |priority| world.session().await.map(|session| session.election("e").priority(priority));
+        let ranks = async || world.keys("~session/rank/e/").await.len();
+        let best = ranked(10).await?;
+        fleet.start_until("first", &ranked(10).await?, shutdown.clone()).await;
+        fleet.start("canary", &ranked(0).await?).await;
+        fleet.start("good", &ranked(5).await?).await;
+        fleet.start("best", &best).await;
+        equals("ranks", 3, ranks).await;
+        shutdown.cancel();
+        equals("terms", vec!["first", "best"], async || fleet.terms()).await;
+
+        fleet.start("last", &ranked(7).await?).await;
+        equals("ranks", 3, ranks).await;
+        assert!(best.step_down().await?);
+        equals("terms", vec!["first", "best", "last"], async || fleet.terms()).await;
+        Ok(())
+    })
+    .await
+}
+
+/// Such a replica campaigns in the same way, and states its priority in one key.
+#[tokio::test]
+async fn a_leader_resigns_for_a_preferred_replica_of_an_earlier_release() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut fleet = Fleet::default();
+        let first = world.session().await?.election("e").priority(10);
+        let earlier = world.session().await?;
+        fleet.start("first", &first).await;
+        fleet.start("canary", &world.session().await?.election("e")).await;
+        fleet.start("earlier", &earlier.election("e")).await;
+        let key = format!("~session/priority/e/{:x}-99", earlier.lease_id());
+        world.client().put(key, r#"{"priority":10}"#, Some(PutOptions::new().with_lease(earlier.lease_id()))).await?;
+        assert!(first.step_down().await?);
+        equals("terms", vec!["first", "earlier"], async || fleet.terms()).await;
+        Ok(earlier.close().await?)
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_waits_two_seconds_at_most_for_a_best_candidate_that_has_crashed() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let mut fleet = Fleet::default();
+    let first = etcd.session(6 * TTL).await?.election("e").priority(10);
+    let best = etcd.session(6 * TTL).await?;
+    fleet.start("first", &first).await;
+    fleet.start("canary", &etcd.session(TTL).await?.election("e")).await;
+    fleet.start("best", &best.election("e").priority(10)).await;
+    sleep(BRIEF).await;
+    etcd.disconnect(&best);
+    let begun = Instant::now();
+    assert!(first.step_down().await?);
+    assert!((Duration::from_secs(2)..Duration::from_secs(2) + BRIEF).contains(&begun.elapsed()));
+    equals("terms", vec!["first", "canary"], async || fleet.terms()).await;
+    Ok(())
 }
