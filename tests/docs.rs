@@ -91,8 +91,8 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
         let languages: BTreeSet<_> = page.blocks().iter().map(|block| block.language).collect();
         let path = page.path.strip_prefix(ROOT)?.display().to_string();
         for language in &languages {
-            // `tests/command/operations.rs` reads the manifests.
-            let known = ["rust", "rust,no_run", "sh", "text", "toml", "yaml", "ini"];
+            // `tests/command/` reads the manifests, and runs HAProxy.
+            let known = ["rust", "rust,no_run", "sh", "text", "toml", "yaml", "ini", "haproxy"];
             assert!(known.contains(language), "{path}: ```{language}");
         }
         let rust = languages.iter().any(|language| language.starts_with("rust"));

@@ -5,6 +5,7 @@ mod common;
 
 mod cli;
 mod cli_groups;
+mod elect;
 mod escaping;
 mod examples;
 mod fleet;

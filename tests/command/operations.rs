@@ -16,7 +16,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 
 const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
-fn read(path: &str) -> String {
+pub(crate) fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
@@ -31,7 +31,7 @@ fn metrics(text: &str) -> BTreeSet<String> {
 }
 
 /// The blocks of a Markdown page in one language.
-fn blocks(page: &str, language: &str) -> Vec<String> {
+pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     let (mut found, mut block) = (Vec::new(), None);
     for line in page.lines() {
         match (line.trim_start().strip_prefix("```"), block.take()) {
@@ -200,6 +200,21 @@ fn the_manifests_set_each_variable_and_mount_each_file_that_is_used() {
 fn a_pod_leads_until_its_program_has_ended() {
     let elector = containers().into_iter().find(|container| container.name == "elector").expect("there is one");
     assert!(elector.ends_last);
+}
+
+/// After an exit, the kubelet waits for minutes.
+#[test]
+fn the_sidecar_stays() {
+    let elector = containers().into_iter().find(|container| container.name == "elector").expect("there is one");
+    assert!(elector.words.contains(&"--stay".to_owned()));
+}
+
+/// Its slot is the date in UTC, so all clusters must start on the same date in UTC.
+#[test]
+fn the_cron_job_names_its_time_zone() {
+    let manifests = blocks(&read("docs/kubernetes.md"), "yaml");
+    let job = manifests.iter().find(|text| text.contains("kind: CronJob")).expect("there is one");
+    assert_eq!(YamlLoader::load_from_str(job).expect("it is YAML")[0]["spec"]["timeZone"].as_str(), Some("Etc/UTC"));
 }
 
 /// Otherwise `systemctl stop` leaves the unit failed.

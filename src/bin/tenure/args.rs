@@ -297,6 +297,15 @@ pub(crate) struct Elect {
     /// Answer HTTP requests here: 200 while this process leads, else 503. For load balancers, not for readiness probes.
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub(crate) check: Option<SocketAddr>,
+    /// Prefer this candidate to those with a lower number, and hand over to a higher one. A canary has 0.
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) priority: Option<u32>,
+    /// Lead for this long before handing over, and wait for this long before taking over [default: three TTLs].
+    #[arg(long, value_name = "DURATION", requires = "priority", value_parser = duration)]
+    pub(crate) min_term: Option<Duration>,
+    /// Campaign again after each term, and wait for etcd however long it is away. For a sidecar, which has no CMD.
+    #[arg(long, conflicts_with_all = ["command", "now", "timeout"])]
+    pub(crate) stay: bool,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,
     #[command(flatten)]

@@ -3,6 +3,7 @@
 //! | file | question |
 //! |---|---|
 //! | [`acquire`] | How do `lock`, `elect` and `once` wait for a hold, and keep it? Begin here. |
+//! | [`elect`] | What do `elect --priority` and `elect --stay` add? |
 //! | [`session`], [`limit`] | Who opens and closes the session, and how long may etcd take? |
 //! | [`ahead`] | Whom does a message name while the command waits? |
 //! | [`claim`], [`schedule`] | What do `once --try` and `once --every` add? |
@@ -15,6 +16,7 @@ pub(crate) mod acquire;
 mod ahead;
 mod check;
 mod claim;
+pub(crate) mod elect;
 pub(crate) mod group;
 mod limit;
 pub(crate) mod list;

@@ -34,7 +34,7 @@ use rustix::process::Signal;
 use tenure::Endpoints as _;
 
 use args::{Action, Arguments, Common};
-use commands::{acquire, group, list, observe, revoke, serve, top};
+use commands::{acquire, elect, group, list, observe, revoke, serve, top};
 use failure::{Exit, Failure, USAGE};
 use output::Output;
 use process::{kill_helper, launcher, terminal};
@@ -74,7 +74,7 @@ fn run(common: &mut Common, action: Action, matches: &ArgMatches, output: Output
 async fn dispatch(common: &Common, action: Action, output: Output) -> Result<Exit, Failure> {
     match action {
         Action::Lock(lock) => acquire::lock(common, lock, output).await,
-        Action::Elect(elect) => acquire::elect(common, elect, output).await,
+        Action::Elect(elect) => elect::elect(common, elect, output).await,
         Action::Once(once) => acquire::once(common, once, output).await,
         Action::Observe { name } => observe::observe(common, &name, output).await,
         Action::Join(join) => group::join(common, join, output).await,

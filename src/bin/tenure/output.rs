@@ -108,6 +108,12 @@ impl Output {
         self.aside(format_args!("tenure: {name}: {who} asks you to release it: {why}"), &object);
     }
 
+    /// Waits until a leader has to hand over to a higher priority, and reports that on standard error.
+    pub(crate) async fn when_outranked(self, hold: &Hold) {
+        hold.outranked().await;
+        self.note(format_args!("{}: handing over to a candidate with a higher priority", hold.name()));
+    }
+
     /// Prints one line on standard error.
     pub(crate) fn aside(self, text: impl fmt::Display, object: &Value) {
         stderr::print(self.render(text, object));

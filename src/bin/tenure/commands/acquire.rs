@@ -1,4 +1,4 @@
-//! `tenure lock`, `tenure elect` and `tenure once`: wait for a hold, and keep it.
+//! `tenure lock` and `tenure once`: wait for a hold, and keep it. `tenure elect` does so in the same way.
 
 use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
@@ -7,11 +7,10 @@ use tenure::{Result, Session};
 use tokio::time::{sleep, timeout};
 
 use super::ahead::ahead;
-use super::check::Check;
 use super::limit::{ANSWER, TimeLimit};
 use super::session::{in_session, no_answer};
 use super::{claim, schedule};
-use crate::args::{Common, Elect, Lock, MIN_TTL_OF_COMMAND, Once};
+use crate::args::{Common, Lock, MIN_TTL_OF_COMMAND, Once};
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
 use crate::options::{HoldOptions, OnRevocation, WaitOptions};
@@ -66,27 +65,6 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
     keep(common, &options, direct, Wanted { numbers: number, ..Wanted::new(&name, timeout) }, acquire, output).await
 }
 
-pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
-    let Elect { name, value, check: address, wait: WaitOptions { now, timeout }, options } = elect;
-    let check = Check::default();
-    if let Some(address) = address {
-        check.clone().listen(address, output).await?;
-    }
-    let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
-        let election = session.election(&name);
-        let value = value.as_str();
-        let term = match timeout {
-            _ if now => election.try_campaign(value).await?,
-            Some(limit) => election.try_campaign_for(value, limit).await?,
-            None => Some(election.campaign(value).await?),
-        };
-        let Some(term) = term else { return Ok(Waited::NotFree) };
-        check.elected(&term);
-        Ok(Waited::Held(Hold::Leadership(term)))
-    };
-    keep(common, &options, None, Wanted::new(&name, timeout), acquire, output).await
-}
-
 pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<Exit, Failure> {
     let Once { name, slot, every, again, at_most_once, keep: memory, wait: WaitOptions { now, timeout }, options } =
         once;
@@ -125,7 +103,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
 }
 
 /// What to wait for, and for how long.
-struct Wanted<'a> {
+pub(super) struct Wanted<'a> {
     name: &'a str,
     /// How many numbers there are, if it is for one of them.
     numbers: Option<u32>,
@@ -133,7 +111,7 @@ struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    fn new(name: &'a str, limit: Option<Duration>) -> Self {
+    pub(super) fn new(name: &'a str, limit: Option<Duration>) -> Self {
         Self { name, numbers: None, limit: TimeLimit::from_now(limit) }
     }
 
@@ -147,7 +125,7 @@ impl<'a> Wanted<'a> {
 }
 
 /// How a wait ended.
-enum Waited {
+pub(super) enum Waited {
     Held(Hold),
     NotFree,
     /// The slot of the job has run before.
@@ -155,7 +133,7 @@ enum Waited {
 }
 
 /// Gets the hold, and keeps it while the command runs or until Ctrl-C.
-async fn keep(
+pub(super) async fn keep(
     common: &Common,
     options: &HoldOptions,
     direct: Option<String>,
@@ -184,7 +162,7 @@ async fn keep(
 }
 
 /// Returns the options of a session that holds.
-fn for_hold(options: &HoldOptions, direct: Option<String>) -> Result<SessionOptions<'_>, Failure> {
+pub(super) fn for_hold(options: &HoldOptions, direct: Option<String>) -> Result<SessionOptions<'_>, Failure> {
     if !options.command.is_empty() && options.ttl < MIN_TTL_OF_COMMAND {
         let reason = "--ttl must be 3s or more with a command, so that there is time between SIGTERM and SIGKILL";
         return Err(Failure::new(USAGE, reason));
@@ -193,7 +171,7 @@ fn for_hold(options: &HoldOptions, direct: Option<String>) -> Result<SessionOpti
 }
 
 /// Waits until work can begin under the hold. Returns `None` if the slot of a job has run before.
-async fn wait(
+pub(super) async fn wait(
     session: &Session,
     options: &HoldOptions,
     wanted: &Wanted<'_>,
@@ -234,7 +212,7 @@ async fn wait(
 }
 
 /// Holds without a command, until Ctrl-C.
-async fn until_interrupted(
+pub(super) async fn until_interrupted(
     hold: Hold,
     options: &HoldOptions,
     signals: &mut Signals,
@@ -251,6 +229,7 @@ async fn until_interrupted(
         loss = hold.lost() => Some(loss),
         _ = signals.ending() => None,
         () = told_to_let_go => None,
+        () = output.when_outranked(&hold) => None,
     };
     if let Some(loss) = lost {
         output.hold(HoldEvent::Lost(loss), &hold).await;

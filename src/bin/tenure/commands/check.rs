@@ -1,7 +1,7 @@
 //! `tenure elect --check`: tells a load balancer whether this process leads.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -14,9 +14,9 @@ use super::listener::LimitedListener;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// The end of the term, once there is one.
+/// The end of the last term, once there is one.
 #[derive(Clone, Default)]
-pub(crate) struct Check(Arc<OnceLock<Lost>>);
+pub(crate) struct Check(Arc<Mutex<Option<Lost>>>);
 
 impl Check {
     /// Answers every method and path until the process ends. By default, HAProxy sends `OPTIONS /`.
@@ -30,12 +30,16 @@ impl Check {
     }
 
     pub(crate) fn elected(&self, term: &Leadership) {
-        self.0.get_or_init(|| term.lost());
+        *self.end() = Some(term.lost());
+    }
+
+    fn end(&self) -> MutexGuard<'_, Option<Lost>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Polls for every request, which reads the clock: a process that was paused does not answer from memory.
     fn answer(&self) -> (StatusCode, &'static str) {
-        if self.0.get().is_some_and(|lost| lost.clone().now_or_never().is_none()) {
+        if self.end().clone().is_some_and(|lost| lost.now_or_never().is_none()) {
             (StatusCode::OK, "leader\n")
         } else {
             (StatusCode::SERVICE_UNAVAILABLE, "not the leader\n")

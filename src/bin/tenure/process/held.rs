@@ -1,14 +1,17 @@
 //! A lock or a leadership that the command holds.
 
+use std::future::pending;
 use std::ops::Deref;
 
-use tenure::{Guard, Health, Leadership, Loss, Number, Result, Session, Slot};
+use tenure::{Election, Guard, Health, Leadership, Loss, Number, Result, Session, Slot};
 
 /// A lock, a leadership, a number, or the right to run a slot of a job.
 #[derive(Debug)]
 pub(crate) enum Hold {
     Lock(Guard),
     Leadership(Leadership),
+    /// A leadership that heeds the priorities of the candidates.
+    Ranked(Leadership, Box<Election>),
     Number(Number),
     Slot(Slot),
 }
@@ -28,12 +31,22 @@ impl Hold {
         }
     }
 
+    /// Completes when a leader has to hand over to a higher priority.
+    pub(crate) async fn outranked(&self) {
+        let Self::Ranked(term, election) = self else { return pending().await };
+        election.outranked(term).await;
+    }
+
     /// Releases it. For a slot, this records that it has run.
     pub(crate) async fn release(self) -> Result<()> {
         match self {
             Self::Slot(slot) => slot.done().await,
             Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(term) => term.resign().await,
+            Self::Ranked(term, election) => {
+                election.prepare_resignation(&term).await;
+                term.resign().await
+            }
             Self::Number(number) => number.unlock().await,
         }
     }
@@ -45,7 +58,7 @@ impl Deref for Hold {
     fn deref(&self) -> &Guard {
         match self {
             Self::Lock(guard) => guard,
-            Self::Leadership(term) => term,
+            Self::Leadership(term) | Self::Ranked(term, _) => term,
             Self::Number(number) => number,
             Self::Slot(slot) => slot,
         }

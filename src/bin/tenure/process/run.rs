@@ -98,7 +98,7 @@ fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Ou
     let own = match hold {
         Hold::Number(number) => Some(("TENURE_NUMBER", number.get().to_string())),
         Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
-        Hold::Lock(_) | Hold::Leadership(_) => None,
+        Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
     Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env).envs(own), Some((hold, session.ttl())), output)
 }
@@ -148,6 +148,7 @@ async fn watch(
     let watchdog = Watchdog::start(watch).map_err(cannot_start("a thread"))?;
     let mut lost = hold.lost().fuse();
     let mut requested = hold.revocation_requested().fuse();
+    let mut outranked = Box::pin(output.when_outranked(hold).fuse());
     loop {
         tokio::select! {
             ended = job.ended(signals) => break ended?,
@@ -157,6 +158,7 @@ async fn watch(
                     job.end(Signal::TERM);
                 }
             }
+            () = &mut outranked => job.end(Signal::TERM),
             _ = &mut lost => watchdog.wake(),
             Some(escalation) = done.recv() => match escalation {
                 Escalation::Nothing => {}

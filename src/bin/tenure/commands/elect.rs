@@ -1,0 +1,82 @@
+//! `tenure elect`: leads for one term, or again and again.
+
+use std::time::Duration;
+
+use tenure::{Result, Session};
+
+use super::acquire::{Waited, Wanted, for_hold, keep, until_interrupted, wait};
+use super::check::Check;
+use super::limit::TimeLimit;
+use super::session::in_session;
+use crate::args::{Common, Elect};
+use crate::failure::{Exit, Failure, LOST, UNREACHABLE};
+use crate::options::{HoldOptions, WaitOptions};
+use crate::output::Output;
+use crate::process::held::Hold;
+use crate::process::signals::{FORWARDED, Signals};
+
+/// How long `--stay` waits for an etcd that is away at the start.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
+    let Elect { name, value, check: address, priority, min_term, stay, wait: WaitOptions { now, timeout }, options } =
+        elect;
+    let check = Check::default();
+    if let Some(address) = address {
+        check.clone().listen(address, output).await?;
+    }
+    let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
+        let mut election = session.election(&name).priority(priority.unwrap_or(0));
+        if let Some(min_term) = min_term {
+            election = election.min_term(min_term);
+        }
+        let value = value.as_str();
+        let campaign = async {
+            match timeout {
+                _ if now => election.try_campaign(value).await,
+                Some(limit) => election.try_campaign_for(value, limit).await,
+                None => election.campaign(value).await.map(Some),
+            }
+        };
+        let term = tokio::select! {
+            term = campaign => term?,
+            never = election.stand() => match never {},
+        };
+        let Some(term) = term else { return Ok(Waited::NotFree) };
+        check.elected(&term);
+        Ok(Waited::Held(if priority.is_some() { Hold::Ranked(term, election.into()) } else { Hold::Leadership(term) }))
+    };
+    let wanted = Wanted::new(&name, timeout);
+    if !stay {
+        return keep(common, &options, None, wanted, acquire, output).await;
+    }
+    let terms = async |session: &Session, signals: &mut Signals| {
+        loop {
+            let ended = lead(session, &options, &wanted, &acquire, signals, output).await;
+            match ended {
+                _ if signals.told_to_end().is_some() => return ended,
+                Ok(_) => {}
+                Err(failure) if matches!(failure.code, LOST | UNREACHABLE) => output.note(failure.message),
+                Err(failure) => return Err(failure),
+            }
+        }
+    };
+    in_session(common, for_hold(&options, None)?, TimeLimit::from_now(Some(YEAR)), &FORWARDED, terms).await
+}
+
+/// Campaigns, and leads for one term without a command.
+async fn lead(
+    session: &Session,
+    options: &HoldOptions,
+    wanted: &Wanted<'_>,
+    acquire: impl AsyncFnOnce(Session, Option<Duration>) -> Result<Waited>,
+    signals: &mut Signals,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let hold = tokio::select! {
+        biased;
+        signal = signals.ending() => return Ok(Exit::by(signal)),
+        hold = wait(session, options, wanted, acquire, output) => hold?,
+    };
+    until_interrupted(hold.expect("only the slot of a job can have run before"), options, signals, output).await
+}

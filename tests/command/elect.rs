@@ -1,0 +1,124 @@
+//! `tenure elect` with priorities, as a sidecar, and behind HAProxy.
+#![cfg(feature = "cli")]
+
+use super::cli::{Running, code, tenure};
+use super::operations::{blocks, read};
+use crate::common::port::Port;
+use crate::common::web_proxy::{LISTEN, Program};
+use crate::common::{TestResult, World, equals, get, on_etcd, until};
+
+/// Starts `tenure elect`, and returns when it is in the queue.
+async fn candidate(world: &World, args: &[&str]) -> TestResult<Running> {
+    let before = world.keys("office/").await.len();
+    let running = Running::start(tenure(world, &[&["elect", "--ttl=120s", "office", "value"], args].concat()))?;
+    until("it stands", async || world.keys("office/").await.len() > before).await;
+    Ok(running)
+}
+
+async fn stop(mut running: Running) -> TestResult {
+    running.signal("-TERM").await?;
+    running.child.wait().await?;
+    Ok(())
+}
+
+async fn answers(address: &str, status: &str) -> bool {
+    get(address, "/").await.is_ok_and(|reply| reply.split(' ').nth(1) == Some(status))
+}
+
+#[tokio::test]
+async fn a_leader_that_is_told_to_end_passes_the_canary_over() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut first = candidate(world, &["--priority=10"]).await?;
+        first.line().await?;
+        let canary = candidate(world, &["--priority=0"]).await?;
+        let mut third = candidate(world, &["--priority=10"]).await?;
+        equals("the ranks", 2, async || world.keys("~session/rank/office/").await.len()).await;
+        stop(first).await?;
+        // The canary would lead for six minutes.
+        assert!(third.line().await?.starts_with("held office"));
+        stop(canary).await?;
+        stop(third).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_standby_ends_its_command_for_a_higher_priority() -> TestResult {
+    on_etcd(async |world: &World| {
+        let command = ["--priority=0", "--min-term=50ms", "--", "sh", "-c", "echo leads; exec sleep 600"];
+        let mut standby = candidate(world, &command).await?;
+        standby.says("leads").await?;
+        let mut main = Running::start(tenure(world, &["elect", "--priority=1", "--min-term=50ms", "office", "main"]))?;
+        standby.ends_with(143).await?;
+        assert!(main.line().await?.starts_with("held office"));
+        stop(main).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn flags_that_would_have_no_effect_are_refused() -> TestResult {
+    on_etcd(async |world: &World| {
+        for flags in [&["--stay", "--", "true"][..], &["--stay", "--try"], &["--min-term=1s"], &["--priority=-1"]] {
+            assert_eq!(code(world, &[&["elect", "office", "value"], flags].concat()).await?.0, Some(2), "{flags:?}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_sidecar_stays_through_an_outage_at_its_start_and_one_in_its_term() -> TestResult {
+    on_etcd(async |world: &World| {
+        let port = Port::reserve()?;
+        let check = port.address.to_string();
+        world.etcd.stop(0).await?;
+        let args = ["elect", "--stay", "--ttl=3s", "--check", &check, "office", "value"];
+        let mut sidecar = Running::start(tenure(world, &args))?;
+        until("it follows", async || answers(&check, "503").await).await;
+        // One that begins later has given up.
+        assert_eq!(code(world, &["elect", "office", "value"]).await?.0, Some(69));
+        world.etcd.restart(0).await?;
+        until("it leads", async || answers(&check, "200").await).await;
+
+        world.etcd.stop(0).await?;
+        while !sidecar.line().await?.starts_with("lost office") {}
+        until("it follows", async || answers(&check, "503").await).await;
+        world.etcd.restart(0).await?;
+        until("it leads again", async || answers(&check, "200").await).await;
+        stop(sidecar).await
+    })
+    .await
+}
+
+/// Here the port of the check also stands for that of the service.
+#[tokio::test]
+async fn haproxy_with_the_lines_of_the_page_sends_all_requests_to_the_leader() -> TestResult {
+    if Program::Haproxy.is_missing() {
+        return Ok(());
+    }
+    on_etcd(async |world: &World| {
+        let mut configuration = blocks(&read("docs/command.md"), "haproxy").concat().replace("0.0.0.0:8080", LISTEN);
+        let ports = [Port::reserve()?, Port::reserve()?];
+        let mut candidates = Vec::new();
+        for (host, Port { address, .. }) in ["10.0.0.7", "10.0.0.8"].into_iter().zip(&ports) {
+            let server = format!("{address} check port {}", address.port());
+            configuration = configuration.replace(&format!("{host}:8080 check port 4040"), &server);
+            candidates.push(candidate(world, &["--check", &address.to_string()]).await?);
+        }
+        let mut servers = configuration.lines().filter(|line| line.trim_start().starts_with("server "));
+        assert!(servers.all(|line| line.contains(" 127.0.0.1:")) && configuration.contains(LISTEN), "{configuration}");
+        let proxy = Program::Haproxy.start(&configuration).await?;
+        for leader in candidates {
+            let mut in_a_row = 0;
+            until("only the leader answers", async || {
+                in_a_row = if answers(&proxy.endpoint, "200").await { in_a_row + 1 } else { 0 };
+                in_a_row == 6
+            })
+            .await;
+            stop(leader).await?;
+        }
+        Ok(())
+    })
+    .await
+}
