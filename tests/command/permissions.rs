@@ -210,10 +210,13 @@ async fn each_operation_needs_exactly_what_the_guide_names() -> TestResult {
     with_role(async |world, mut root| {
         let (table, tasks) = (table(), || Handle::current().metrics().num_alive_tasks());
         let before = tasks();
+        // A session that is still closing when the role changes may be refused, and then waits until its lease expires.
+        let sessions_end = async || until("the sessions have ended", async || tasks() <= before).await;
         assert!(table.len() >= 7, "looked in the wrong place");
         for (operation, needed) in table {
             set(&mut root, needed).await?;
             soon(operation, perform(operation, world)).await.map_err(|error| format!("{operation}: {error}"))?;
+            sessions_end().await;
             for (at, prefix) in PREFIXES.into_iter().enumerate() {
                 let (mut unread, mut unwritten) = (needed, needed);
                 (unread[at].read, unwritten[at].write) = (false, false);
@@ -222,12 +225,10 @@ async fn each_operation_needs_exactly_what_the_guide_names() -> TestResult {
                     let done = soon(operation, perform(operation, world)).await;
                     let error = done.expect_err(&format!("{operation} works with {:?} on {prefix}", left[at]));
                     assert!(is_denied(&*error), "{operation} with {:?} on {prefix}: {error:?}", left[at]);
+                    sessions_end().await;
                 }
             }
         }
-        // A session that may not write cannot revoke its lease, either. Some still try, and others have given up.
-        set(&mut root, [Access { read: true, write: true }; 2]).await?;
-        until("the sessions have ended", async || tasks() <= before).await;
         for lease in root.leases().await?.leases() {
             // It may expire at this moment.
             let _ = root.lease_revoke(lease.id()).await;
