@@ -256,8 +256,7 @@ impl Election {
         };
         let runner = Runner::under(&term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(stop, work).await;
-        self.prepare_resignation(&term).await;
-        match runner.release().await {
+        match runner.release_after(self.prepare_resignation(&term)).await {
             // The work may have handed the leadership over.
             Ok(()) | Err(Error::Lost(Loss::Released)) => {
                 tracing::info!(name = term.name(), token = %term.token(), "resigned");

@@ -9,7 +9,7 @@
 //! 6. A panic ends only the work.
 
 use std::any::Any;
-use std::future::{Future, pending};
+use std::future::{Future, pending, ready};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::slice;
@@ -116,12 +116,14 @@ impl<'a> Runner<'a> {
     /// Releases the holds after the work, and waits for etcd until the present deadline at most. Fails only if a hold
     /// had ended before.
     pub(crate) async fn release(&self) -> Result<()> {
-        let release = |guard: &'a Guard| {
-            let confirmed = timeout(guard.deadline().remaining(), guard.release());
-            let confirmed = confirmed.map(|confirmed| confirmed.unwrap_or(Err(Loss::Expired.into())));
-            after_work(guard, confirmed, "etcd has not confirmed a release: the key may stay until its lease expires")
-        };
+        let release = |guard| release(guard, ready(()));
         unconstrained(join_all(self.guards.iter().map(release))).await.into_iter().collect()
+    }
+
+    /// Does the same for one hold, after a `preparation` that counts as a part of the release.
+    pub(crate) async fn release_after(&self, preparation: impl Future<Output = ()>) -> Result<()> {
+        assert_eq!(self.guards.len(), 1);
+        unconstrained(release(&self.guards[0], preparation)).await
     }
 
     async fn told_to_end(&self) {
@@ -151,6 +153,12 @@ impl Drop for Runner<'_> {
             guard.abandon();
         }
     }
+}
+
+async fn release(guard: &Guard, preparation: impl Future<Output = ()>) -> Result<()> {
+    let confirmed = timeout(guard.deadline().remaining(), preparation.then(|()| guard.release()));
+    let confirmed = confirmed.map(|confirmed| confirmed.unwrap_or(Err(Loss::Expired.into())));
+    after_work(guard, confirmed, "etcd has not confirmed a release: the key may stay until its lease expires").await
 }
 
 /// Awaits the `request` that follows work which has just ended. If the hold has outlasted the work, the work's output
