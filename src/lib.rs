@@ -58,7 +58,9 @@
 //! | `testing` | a real etcd for your tests, which you can pause, kill and restart |
 //! | `fake` | an etcd in memory for your unit tests |
 //! | `metrics` | counters, gauges and histograms, through the `metrics` facade |
-//! | `tls`, `tls-native-roots`, `tls-webpki-roots` | TLS for the connection to etcd |
+//! | `tls` | TLS for the connection to etcd, with ring |
+//! | `tls-aws-lc` | the same with aws-lc instead. If `tls` is on, too, ring is used |
+//! | `tls-native-roots`, `tls-webpki-roots` | beside one of these two: trusts the root certificates of the system, or those of Mozilla |
 //! | `cli` | the command `tenure` for shell scripts and operators |
 //!
 //! # What you can rely on

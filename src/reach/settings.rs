@@ -101,7 +101,7 @@ pub(super) fn build_each(endpoints: &[String], options: &ConnectOptions) -> Vec<
 fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
     let built = ask_client(endpoints, options)?;
     // etcd-client refuses `http://` if the options have TLS. It has no other way to tell.
-    #[cfg(feature = "tls")]
+    #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     if ask_client(&["http://localhost".to_owned()], options).is_ok() {
         return Ok(built.into_iter().map(with_roots).collect());
     }
@@ -109,7 +109,7 @@ fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>
 }
 
 /// Lets an `https://` endpoint trust the root certificates that the features name. etcd-client trusts none.
-#[cfg(feature = "tls")]
+#[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
 fn with_roots(endpoint: Endpoint) -> Endpoint {
     if endpoint.uri().scheme_str() != Some("https") {
         return endpoint;
