@@ -1,14 +1,14 @@
 //! Ends the last lease of a session that is being closed.
 
-use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::core::{Core, Phase};
 use super::lease::{Lease, times};
 use crate::client::requests::Requests;
 use crate::clock::Moment;
+use crate::retry;
 
 /// If the work of a `run` takes longer than this to be dropped, a warning is logged.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -25,10 +25,12 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
     }
     let expires_in = (lease.sent() + lease.ttl).since(Moment::now());
     let revoked = async {
-        if let Err(error) = requests.revoke(lease.id).await {
-            tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session waits until it expires");
-            // The caller of `close` expects that the keys are gone when it returns.
-            pending::<()>().await;
+        let Err(error) = requests.revoke(lease.id).await else { return };
+        tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session asks until it expires");
+        // The caller of `close` expects that the keys are gone when it returns, and an operator may give the permission.
+        let mut delays = retry::delays();
+        while requests.revoke(lease.id).await.is_err() {
+            sleep(delays.next()).await;
         }
     };
     if timeout(expires_in, revoked).await.is_err() {

@@ -352,9 +352,9 @@ async fn a_run_returns_what_its_work_returns() -> TestResult {
     .await
 }
 
-/// `close` promises that the keys are gone, so it must not return just because etcd refuses to revoke the lease.
+/// An operator may give the permission back.
 #[tokio::test(start_paused = true)]
-async fn closing_waits_for_the_expiry_of_a_lease_that_etcd_refuses_to_revoke() -> TestResult {
+async fn closing_asks_again_if_etcd_refuses_to_revoke_the_lease() -> TestResult {
     let (etcd, ttl) = (FakeEtcd::new(), Duration::from_secs(10));
     let (session, other) = (etcd.session(ttl).await?, etcd.session(10 * ttl).await?);
     let _guard = session.mutex("name").lock().await?;
@@ -363,7 +363,7 @@ async fn closing_waits_for_the_expiry_of_a_lease_that_etcd_refuses_to_revoke() -
     let expiry = Instant::now() + session.deadline().remaining();
     etcd.fail_next(PERMISSION_DENIED, "etcdserver: permission denied");
     session.close().await?;
-    assert!(Instant::now() >= expiry);
-    assert!(other.mutex("name").try_lock_for(Duration::from_secs(1)).await?.is_some());
+    assert!(Instant::now() < expiry);
+    assert!(other.mutex("name").try_lock().await?.is_some());
     Ok(())
 }
