@@ -1,6 +1,6 @@
 //! The floor: single requests with the same client, and the time from a delete to its event on an open watch.
 
-pub mod crowd;
+pub mod keys;
 pub mod listener;
 
 use std::time::Duration;

@@ -39,7 +39,7 @@ enum Measurement {
     /// What etcd itself takes: single requests, and a delete to its watch event.
     Floor(floor::Options),
     /// Bare puts by many tasks, and their deletion in batches.
-    Crowd(floor::crowd::Options),
+    Keys(floor::keys::Options),
     /// Lock and unlock of a mutex that nobody else wants.
     Uncontended(uncontended::Options),
     /// Every kind of lock, and what can be asked of a holder, beside the plain mutex.
@@ -79,7 +79,7 @@ async fn main() -> ExitCode {
     };
     let measured = match arguments.measurement {
         Measurement::Floor(options) => floor::run(options).await,
-        Measurement::Crowd(options) => floor::crowd::run(options).await,
+        Measurement::Keys(options) => floor::keys::run(options).await,
         Measurement::Uncontended(options) => uncontended::run(options).await,
         Measurement::Kinds(options) => kinds::run(options).await,
         Measurement::Handoff(options) => handoff::run(options).await,

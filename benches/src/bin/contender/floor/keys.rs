@@ -23,10 +23,10 @@ pub struct Options {
 }
 
 pub async fn run(Options { settings, n }: Options) -> Result<()> {
-    let mut bench = Bench::open(settings, "crowd").await?;
+    let mut bench = Bench::open(settings, "keys").await?;
     let session = bench.session(0).await?;
     let lease = session.lease_id();
-    let keys: Vec<_> = (0..n).map(|number| bench.name(&format!("crowd/{lease:x}-{number:x}"))).collect();
+    let keys: Vec<_> = (0..n).map(|number| bench.name(&format!("keys/{lease:x}-{number:x}"))).collect();
 
     let begun = now();
     let mut tasks = JoinSet::new();
