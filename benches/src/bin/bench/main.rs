@@ -28,7 +28,7 @@ use crate::run::Run;
 #[command(
     name = "scripts/bench",
     about = "Measures Tenure, what etcd itself takes, and Tenure's peers, alternately against the same etcds",
-    after_help = "Writes records.jsonl, report.md and plots into target/bench-results. A run takes ten minutes at most.\n\n\
+    after_help = "Writes records.jsonl, report.md and plots into target/bench-results. A run takes 15 minutes at most.\n\n\
                   \x20 TENURE_ETCD   the etcd server to measure with, rather than 3.7"
 )]
 struct Options {
@@ -39,7 +39,7 @@ struct Options {
     #[arg(long, value_name = "ROW", value_parser = plan::ROWS)]
     only: Vec<String>,
     /// Ends the measuring after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 560)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 860)]
     budget: u64,
     /// Measures another build of `contender`, too.
     #[arg(long, value_name = "PROGRAM")]
@@ -47,6 +47,9 @@ struct Options {
     /// Who else runs: lines of `NAME PROGRAM`, or `NAME - REASON` for who cannot.
     #[arg(long, hide = true)]
     peers: Option<PathBuf>,
+    /// Only prints whether these options need the peers: `true` or `false`.
+    #[arg(long, hide = true)]
+    needs_peers: bool,
     #[arg(long, hide = true, default_value = "target/bench-results")]
     results: PathBuf,
 }
@@ -70,6 +73,10 @@ async fn bench(options: Options) -> Result<ExitCode> {
         contenders.leave_out_redis();
         targets::narrow(&mut work);
         ensure!(!work.cases.is_empty(), "no target is about {}", options.only.join(" or "));
+    }
+    if options.needs_peers {
+        println!("{}", work.needs_peers());
+        return Ok(ExitCode::SUCCESS);
     }
     let machine = Machine::here().await?;
     fs::create_dir_all(&options.results).with_context(|| format!("cannot make {}", options.results.display()))?;

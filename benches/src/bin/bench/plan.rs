@@ -1,10 +1,13 @@
 //! Which program measures what, with which arguments, and which figures are shown.
 
+pub mod crowd;
+mod names;
+
 use crate::contenders::{BASELINE, DIRECT, FLOOR, GO, RING, TENURE};
 use crate::figure::{Figure, Unit};
 use crate::place::Place;
 
-pub const ROWS: [&str; 12] = [
+pub const ROWS: [&str; 14] = [
     "uncontended",
     "kinds",
     "handoff",
@@ -16,7 +19,9 @@ pub const ROWS: [&str; 12] = [
     "leader",
     "failover",
     "outage",
+    "names",
     "queue",
+    "crowd",
 ];
 
 /// Waiters of the hand-offs between processes.
@@ -90,6 +95,10 @@ impl Work {
     pub fn case(&self, id: &str) -> Option<&Case> {
         self.cases.iter().find(|case| case.id == id)
     }
+
+    pub fn needs_peers(&self) -> bool {
+        self.cases.iter().any(|case| case.go.is_some() || case.others.is_some())
+    }
 }
 
 pub fn work(only: &[String]) -> Work {
@@ -99,8 +108,10 @@ pub fn work(only: &[String]) -> Work {
     cases.extend(INSIDE.map(inside));
     cases.extend(SESSIONS_BY_TASKS.map(spread));
     cases.extend([impatient(), leader(), failover(), outage(), waited()]);
+    cases.extend(names::cases());
     // The long ones last, so that what is missing when the time is over is one of them.
     cases.extend(QUEUED.into_iter().flat_map(queues));
+    cases.extend(crowd::cases());
     cases.retain(|case| only.is_empty() || only.iter().any(|row| row == case.row));
     Work { cases }
 }

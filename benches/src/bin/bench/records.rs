@@ -12,7 +12,7 @@ use crate::machine::{self, Machine};
 use crate::place::Place;
 
 /// Counts that are zero where a lock does what it promises.
-const FAULTS: [&str; 4] = ["overlaps", "out_of_order", "observer_missed", "lost_leases"];
+const FAULTS: [&str; 6] = ["overlaps", "out_of_order", "observer_missed", "lost_leases", "failed_calls", "time_outs"];
 
 pub struct Record {
     pub case: String,

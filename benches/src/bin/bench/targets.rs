@@ -1,17 +1,19 @@
 //! The targets for the figures, and whether a run met them.
 //!
-//! Each target is a ratio within one run, or a size. An absolute time or rate would judge the machine and etcd.
+//! Each target is a ratio within one run, a size or a count. An absolute time or rate would judge the machine and etcd.
 
 use std::fmt;
 
 use crate::contenders::{Contenders, FLOOR, RING};
 use crate::figure::shown;
-use crate::plan::{FAILOVER_TTL, OUTAGE, Work};
+use crate::plan::{FAILOVER_TTL, OUTAGE, Work, crowd};
 use crate::records::{Of, Records};
 use Limit::{AtLeast, AtMost};
-use Measure::{OverFloor, OverOwn, OverPeers, OverRing, PercentOf, Size};
+use Measure::{Largest, OverFew, OverFloor, OverOwn, OverPeers, OverRing, PercentOf, Size};
 
-const TARGETS: [Target; 13] = [
+const CROWDS: &[&str] = &["crowd/mutex/5000", "crowd/election/5000", "crowd/semaphore/5000"];
+
+const TARGETS: [Target; 18] = [
     Target {
         says: "uncontended lock and unlock, p50, × the same two requests",
         cases: &["uncontended"],
@@ -91,6 +93,36 @@ const TARGETS: [Target; 13] = [
         measure: OverPeers("cost.per_op.etcd_cpu_us"),
         limit: AtMost(1.0),
     },
+    Target {
+        says: "5,000 sessions ask at once, leases lost",
+        cases: CROWDS,
+        measure: Largest("lost_leases"),
+        limit: AtMost(0.0),
+    },
+    Target {
+        says: "etcd's CPU for an arrival among 5,000 sessions, × that among 250",
+        cases: CROWDS,
+        measure: OverFew("cost_arrival.per_op.etcd_cpu_us"),
+        limit: AtMost(4.0),
+    },
+    Target {
+        says: "5,000 sessions ask at once, leases that a bystander lost",
+        cases: CROWDS,
+        measure: Largest("bystander.lost_leases"),
+        limit: AtMost(0.0),
+    },
+    Target {
+        says: "2,500 sessions ask at once, 9 of 10 for 15 s at most, calls that end with an error",
+        cases: &["crowd/impatient"],
+        measure: Largest("failed_calls"),
+        limit: AtMost(0.0),
+    },
+    Target {
+        says: "256 tasks with a name each, locks a second, × the same two requests",
+        cases: &["names/256"],
+        measure: OverOwn("locks.locks_s", "bare.locks_s"),
+        limit: AtLeast(2.0),
+    },
 ];
 
 struct Target {
@@ -105,10 +137,14 @@ struct Target {
 enum Measure {
     /// The median.
     Size(&'static str),
+    /// The largest.
+    Largest(&'static str),
     /// The largest, in percent of a time that the case sets. That time has the unit of the figure.
     PercentOf(&'static str, f64),
     /// Divided by another figure of the same program.
     OverOwn(&'static str, &'static str),
+    /// The median, divided by that of the same case with few sessions.
+    OverFew(&'static str),
     /// Divided by a figure of the floor in the same round.
     OverFloor(&'static str, &'static str),
     /// Divided by the ring's figure of the same round.
@@ -123,12 +159,22 @@ enum Limit {
 }
 
 impl Target {
+    fn needs(&self, case: &str) -> bool {
+        let compared = |own| matches!(self.measure, OverFew(_)) && with_few(own) == case;
+        self.cases.iter().any(|&own| own == case || compared(own))
+    }
+
     fn figure(&self, records: &Records, contenders: &Contenders, of: Of<'_>) -> Option<f64> {
         let over = |contender, path| records.ratio((of, path), (Of { contender, ..of }, path));
         match self.measure {
             Size(path) => records.median(of, path),
+            Largest(path) => records.largest(of, path),
             PercentOf(path, whole) => Some(100.0 * records.largest(of, path)? / whole),
             OverOwn(path, other) => records.ratio((of, path), (of, other)),
+            OverFew(path) => {
+                let few = records.median(Of { case: &with_few(of.case), ..of }, path)?;
+                Some(records.median(of, path)? / few)
+            }
             OverFloor(path, other) => records.ratio((of, path), (Of { contender: FLOOR, ..of }, other)),
             OverRing(path) => over(RING, path),
             OverPeers(path) => {
@@ -140,6 +186,11 @@ impl Target {
             }
         }
     }
+}
+
+/// `crowd/mutex/5000` becomes `crowd/mutex/250`.
+fn with_few(case: &str) -> String {
+    format!("{}{}", case.trim_end_matches(|c: char| c.is_ascii_digit()), crowd::FEW)
 }
 
 /// A target, and the figure of each of its cases.
@@ -178,7 +229,7 @@ impl fmt::Display for Verdict {
 /// Removes from `work` what no target needs.
 pub fn narrow(work: &mut Work) {
     work.cases.retain_mut(|case| {
-        let targets: Vec<_> = TARGETS.iter().filter(|target| target.cases.contains(&&*case.id)).collect();
+        let targets: Vec<_> = TARGETS.iter().filter(|target| target.needs(&case.id)).collect();
         case.places.truncate(1);
         case.direct = None;
         if !targets.iter().any(|target| matches!(target.measure, OverFloor(..))) {

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use serde_json::{Map, Value, json};
 use tenure::etcd_client::Client;
+use tenure::testing::Etcd;
 use tenure::{Direct, Session};
 
 use crate::clock;
@@ -38,6 +39,15 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Starts an etcd that does not wait for its disk, and points these settings at it.
+    pub async fn start_etcd(&mut self) -> Result<Etcd> {
+        let etcd = Etcd::start().await?;
+        self.endpoints = etcd.endpoints();
+        self.metrics = self.endpoints.iter().map(|endpoint| format!("http://{endpoint}/metrics")).collect();
+        self.etcd_pid = etcd.pid(0).into_iter().collect();
+        Ok(etcd)
+    }
+
     /// For a process of its own, which measures nothing of etcd's.
     pub fn flags(&self, clients: usize) -> Vec<String> {
         let endpoints = self.endpoints.join(",");

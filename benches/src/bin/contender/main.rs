@@ -3,6 +3,7 @@
 //! It has the same interface as the programs of the other libraries: a subcommand and flags, and one line of JSON with
 //! latencies in µs. If it does not have a subcommand or a kind of measurement, it ends with code 64.
 
+mod arrivals;
 mod bench;
 mod clock;
 mod contest;
@@ -13,9 +14,11 @@ mod floor;
 mod handoff;
 mod impatient;
 mod kinds;
+mod names;
 mod probe;
 mod queue;
 mod ring;
+mod same;
 mod sessions;
 mod share;
 mod uncontended;
@@ -50,6 +53,10 @@ enum Measurement {
     Impatient(impatient::Options),
     /// Waiters that queue up behind a holder, and are then let through.
     Queue(queue::Options),
+    /// Many sessions that ask for one lock at the same moment.
+    Arrivals(arrivals::Options),
+    /// Tasks of one session that lock a new name each time, beside the bare requests.
+    Names(names::Options),
     /// Sessions that only renew, renewals as fast as they go, and leases that nobody renews.
     Sessions(sessions::Options),
     /// Leaders that resign, that vanish, and who sees it.
@@ -85,6 +92,8 @@ async fn main() -> ExitCode {
         Measurement::Handoff(options) => handoff::run(options).await,
         Measurement::Impatient(options) => impatient::run(options).await,
         Measurement::Queue(options) => queue::run(options).await,
+        Measurement::Arrivals(options) => arrivals::run(options).await,
+        Measurement::Names(options) => names::run(options).await,
         Measurement::Sessions(options) => sessions::run(options).await,
         Measurement::Election(options) => election::run(options).await,
         Measurement::Share(options) => share::run(options).await,

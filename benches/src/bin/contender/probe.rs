@@ -12,12 +12,16 @@ use crate::bench::Settings;
 use crate::clock::{self, Nanos};
 
 const STARTED: &str = "grpc_server_started_total";
+const HANDLED: &str = "grpc_server_handled_total";
 const RECEIVED: &str = "grpc_server_msg_received_total";
 const SENT: &str = "grpc_server_msg_sent_total";
 const EVENTS: &str = "etcd_debugging_mvcc_events_total";
 const COMMITTED: &str = "etcd_server_proposals_committed_total";
 const FSYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 
+const KV_METHODS: [&str; 4] = ["Range", "Put", "DeleteRange", "Txn"];
+
+#[derive(Clone)]
 pub struct Probe {
     at: Nanos,
     /// Summed over members; by method, `NAME:METHOD`, where there is one.
@@ -62,6 +66,28 @@ impl Probe {
         (self.etcd.rss_kb as f64 - earlier.etcd.rss_kb as f64) * 1024.0
     }
 
+    pub fn nanos_since(&self, earlier: &Self) -> Nanos {
+        self.at - earlier.at
+    }
+
+    pub fn etcd_cpu_ms_since(&self, earlier: &Self) -> u64 {
+        self.etcd.cpu_ms.saturating_sub(earlier.etcd.cpu_ms)
+    }
+
+    /// Reads, writes and transactions that etcd has received since an earlier probe.
+    pub fn kv_requests_since(&self, earlier: &Self) -> f64 {
+        self.kv(STARTED) - earlier.kv(STARTED)
+    }
+
+    /// Reads, writes and transactions on which etcd is still working.
+    pub fn kv_requests_open(&self) -> f64 {
+        self.kv(STARTED) - self.kv(HANDLED)
+    }
+
+    fn kv(&self, family: &str) -> f64 {
+        KV_METHODS.iter().filter_map(|method| self.counters.get(&format!("{family}:{method}"))).sum()
+    }
+
     /// Messages that etcd has received and sent, but for renewals, which go by the clock.
     pub fn messages(&self) -> f64 {
         let counted = |name: &str| {
@@ -79,9 +105,9 @@ impl Probe {
     pub fn cost(&self, earlier: &Self, operations: usize) -> Value {
         let mut cost = Map::new();
         let mut set = |key: &str, value: Value| cost.insert(key.into(), value);
-        set("wall_ms", json!(clock::millis(self.at - earlier.at)));
+        set("wall_ms", json!(clock::millis(self.nanos_since(earlier))));
         set("client_cpu_ms", json!(self.client.cpu_ms.saturating_sub(earlier.client.cpu_ms)));
-        let etcd_cpu_ms = self.etcd.cpu_ms.saturating_sub(earlier.etcd.cpu_ms);
+        let etcd_cpu_ms = self.etcd_cpu_ms_since(earlier);
         set("etcd_cpu_ms", json!(etcd_cpu_ms));
         if self.counters.is_empty() {
             return Value::Object(cost);
@@ -146,7 +172,7 @@ fn add(counters: &mut BTreeMap<String, f64>, metrics: &str) {
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-        if ![STARTED, RECEIVED, SENT, EVENTS, COMMITTED, FSYNCS].contains(&name) {
+        if ![STARTED, HANDLED, RECEIVED, SENT, EVENTS, COMMITTED, FSYNCS].contains(&name) {
             continue;
         }
         let method = labels.split_once("grpc_method=\"").and_then(|(_, rest)| rest.split('"').next());

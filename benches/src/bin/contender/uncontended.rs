@@ -1,13 +1,14 @@
 //! A lock without contention, alternately with the bare requests that it needs.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use tenure::Mutex;
-use tenure::etcd_client::{Client, Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
+use tenure::etcd_client::Client;
 
 use crate::bench::{self, Bench, Settings};
 use crate::clock::{Nanos, now};
 use crate::distribution::Distribution;
+use crate::same::SameRequests;
 
 #[derive(Args)]
 pub struct Options {
@@ -40,10 +41,11 @@ pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
 
     // One of each in turn, so that both meet the machine at the same speed.
     let [mut beside, mut floor, mut same] = <[Cycles; 3]>::default();
-    let requests = SameRequests::new(&bench, &mutex).await?;
+    let requests = SameRequests::new(bench.client(0), &mutex).await?;
+    let name = bench.name("same");
     for _ in 0..n {
         floor.add(bare(&mut client, &key).await?);
-        same.add(requests.send(&mut client).await?);
+        same.add(requests.send(&name).await?);
         beside.add(cycle(&mutex).await?);
     }
 
@@ -96,44 +98,4 @@ async fn bare(client: &mut Client, key: &str) -> Result<(Nanos, Nanos)> {
     let stored = now();
     client.delete(key, None).await?;
     Ok((stored - begun, now() - stored))
-}
-
-/// The transaction and the delete that a lock sends, without the library.
-struct SameRequests {
-    enter: Txn,
-    key: String,
-}
-
-impl SameRequests {
-    async fn new(bench: &Bench, mutex: &Mutex) -> Result<Self> {
-        let mut client = bench.client(0);
-        let guard = mutex.lock().await?;
-        let lease = guard.lease();
-        let value = client.get(guard.key(), None).await?.kvs()[0].value().to_vec();
-        guard.unlock().await?;
-
-        let queue = bench.name("same/");
-        let fence = format!("~session/{lease:x}");
-        let key = format!("{queue}{lease:x}-0");
-        let revision = client.get(&*fence, None).await?.kvs()[0].mod_revision();
-        let enter = Txn::new()
-            .when([
-                Compare::mod_revision(&*fence, CompareOp::Equal, revision),
-                Compare::create_revision(&*key, CompareOp::Equal, 0),
-            ])
-            .and_then([
-                TxnOp::get(queue, Some(GetOptions::new().with_prefix().with_limit(2))),
-                TxnOp::put(&*key, value, Some(PutOptions::new().with_lease(lease))),
-            ])
-            .or_else([&*key, &*fence].map(|key| TxnOp::get(key, Some(GetOptions::new().with_keys_only()))));
-        Ok(Self { enter, key })
-    }
-
-    async fn send(&self, client: &mut Client) -> Result<(Nanos, Nanos)> {
-        let begun = now();
-        ensure!(client.txn(self.enter.clone()).await?.succeeded(), "etcd has refused the bare transaction");
-        let stored = now();
-        client.delete(&*self.key, None).await?;
-        Ok((stored - begun, now() - stored))
-    }
 }
