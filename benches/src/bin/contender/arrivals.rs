@@ -27,7 +27,7 @@ const HOLDER_TTL: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(250);
 /// For how long etcd must have had nothing to do.
 const CALM: Duration = Duration::from_secs(1);
-/// So many KV requests from one probe to the next are no work: the bystander makes two, and the count of the queue one.
+/// So many requests from one probe to the next are no work: the bystander makes two, and the count of the queue one.
 const FEW: f64 = 4.0;
 /// No hand-off begins after this time, and none may take longer.
 const SERVING: Duration = Duration::from_secs(10);
@@ -111,7 +111,8 @@ async fn settle(bench: &Bench, queue: &Queue, calls: &mut Calls, busy: &mut Prob
         sleep(POLL).await;
         let probe = bench.probe().await?;
         calls.collect()?;
-        if probe.kv_requests_since(&last) > FEW || probe.kv_requests_open() > FEW {
+        // A request and its answer are two messages.
+        if probe.messages() - last.messages() > 2.0 * FEW || probe.kv_requests_open() > FEW {
             *busy = probe.clone();
         }
         let calm = Duration::from_nanos(probe.nanos_since(busy)) >= CALM;
