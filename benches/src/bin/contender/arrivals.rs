@@ -66,7 +66,8 @@ pub async fn run(Options { mut settings, start_etcd, n, kind, try_for, limit, ha
     let name = bench.name("wanted");
     let mut held = kind.occupy(&holder, &name).await?;
     let queue = Queue { client, prefix: format!("{name}/"), holders: held.len() };
-    let sessions = bench.sessions(n, 64).await?;
+    let sessions =
+        bench.sessions(n, 64).await.context("cannot open the sessions; nobody has asked for the lock yet")?;
     let leases: Vec<_> = sessions.iter().map(Session::lease_id).collect();
     let bystander = Bystander::start(&bench).await?;
 
