@@ -12,9 +12,8 @@ mod history;
 use std::ops::Range;
 
 use check::measures::Measures;
-use check::steady;
 use check::successes::{CHANCES, NOBODY};
-use check::{RECOVERY, Rule, SCHEDULING, check};
+use check::{RECOVERY, Rule, SCHEDULING, check, long, steady};
 use history::{
     COMMANDS, DIRECTOR, Event, Hold, How, Kind, Left, Nanos, Outcome, Process, SECOND, Seen, Share, What, lease_of,
 };
@@ -803,4 +802,47 @@ fn a_rewind_that_never_was_is_found() {
 fn a_steady_lease_that_an_operator_revokes_is_no_surprise() {
     let revoked = by_director(29 * SECOND, What::Revoking { lease: 1 });
     assert_eq!(broken(&[lost_after(&answers(MS, 0..0)), vec![revoked]]), NOTHING);
+}
+
+/// A run in which process 2 is older. The long queue has so many keys, and these processes get its lock in turn.
+fn long_queue(keys: usize, holders: &[Process]) -> Vec<Event> {
+    let key = |token| format!("chaos/{}/{token:x}-1", long::NAME);
+    let mut events = vec![
+        by_director(0, What::LongQueue),
+        by_director(0, What::Older { process: 2 }),
+        at(0, COMMANDS, What::Finished),
+    ];
+    for revision in (1..).take(keys) {
+        events
+            .push(by_director(1, What::Put { revision, key: key(revision), created: revision, value: String::new() }));
+    }
+    for (token, &process) in (1..).zip(holders) {
+        let hold = Hold { name: long::NAME.into(), token };
+        let granted = What::Granted { ask: 0, hold, key: key(token), share: Share::ALONE };
+        events.push(at(10 * token.unsigned_abs(), process, granted));
+    }
+    events
+}
+
+#[test]
+fn a_kind_of_client_that_hardly_holds_in_the_long_queue_is_found() {
+    let holders = [1, 2, COMMANDS].repeat(long::GRANTS);
+    assert_eq!(broken(&[long_queue(long::KEYS + 1, &holders)]), NOTHING);
+    for kind in 0..3 {
+        let mut fewer = holders.clone();
+        fewer.remove(kind);
+        assert_eq!(broken(&[long_queue(long::KEYS + 1, &fewer)]), [Rule::Long]);
+    }
+}
+
+#[test]
+fn a_long_queue_that_is_mostly_short_is_found() {
+    let holders = [1, 2, COMMANDS].repeat(3 * long::GRANTS);
+    assert_eq!(broken(&[long_queue(long::KEYS, &holders)]), [Rule::Long], "never long");
+    let short_after = |grants: usize| {
+        let deleted = What::Deleted { revision: 1_000, key: format!("chaos/{}/1-1", long::NAME) };
+        broken(&[long_queue(long::KEYS + 1, &holders), vec![by_director(10 * grants as Nanos + 1, deleted)]])
+    };
+    assert_eq!(short_after(holders.len() / 3), [Rule::Long]);
+    assert_eq!(short_after(2 * holders.len() / 3), NOTHING);
 }

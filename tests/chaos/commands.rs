@@ -2,13 +2,15 @@
 
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::process::Command;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::check::NAMESPACE;
+use crate::check::{NAMESPACE, long};
 use crate::history::{COMMANDS, Event, Hold, How, Kind, Nanos, SECOND, Share, What, now};
 use crate::stage::Stage;
 use crate::tools::etcdctl;
@@ -18,6 +20,9 @@ const SHARED: &str = "jobs";
 
 /// A mutex that nobody else wants: so each turn must have it soon.
 const OWN: &str = "own/commands";
+
+/// How many `etcdctl` wait in the long queue.
+const GO_WAITERS: usize = 16;
 
 /// Since the machine was started, in seconds to two decimals: the workers' clock.
 const CLOCK: &str = "/proc/uptime";
@@ -41,6 +46,23 @@ pub(crate) async fn turns(stage: &Stage, over: CancellationToken) {
     };
     let all = async { tokio::join!(turns(SHARED, Duration::from_millis(200)), turns(OWN, Duration::from_secs(1))) };
     over.run_until_cancelled(all).await;
+}
+
+/// Waits in the long queue, again and again, until `over`. `etcdctl lock` uses the mutex of Go's `concurrency`.
+pub(crate) async fn long_turns(stage: &Arc<Stage>, over: CancellationToken) {
+    let mut waiters = JoinSet::new();
+    for _ in 0..GO_WAITERS {
+        let stage = stage.clone();
+        waiters.spawn(async move {
+            for ask in 0.. {
+                // At different times, so that their keys spread over the queue.
+                sleep(Duration::from_millis(fastrand::u64(..3_000))).await;
+                turn(&stage, Program::Etcdctl, long::NAME, ask).await;
+            }
+        });
+    }
+    over.cancelled().await;
+    waiters.shutdown().await;
 }
 
 /// With no fault left it is let through like everybody.
@@ -94,7 +116,8 @@ async fn turn(stage: &Stage, program: Program, name: &str, ask: u64) -> Option<(
     let clock = format!("cut -d ' ' -f 1 {CLOCK}");
     let asks = format!("{} --endpoints={endpoints} get \"$ETCD_LOCK_KEY\" --write-out=json", etcdctl());
     let script = format!("echo \"$ETCD_LOCK_KEY\"; {clock}; sleep 0.0{}; {clock}; {asks}", ask % 9);
-    let mut command = program.lock(name, &endpoints, stage.ttl.as_secs(), &script);
+    let ttl = if name == long::NAME { crate::long::TTL } else { stage.ttl };
+    let mut command = program.lock(name, &endpoints, ttl.as_secs(), &script);
     let output = command.stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).output().await.ok()?;
     let said = String::from_utf8(output.stdout).ok()?;
     let [key, begun, ended, found] = said.lines().collect::<Vec<_>>().try_into().ok()?;

@@ -12,13 +12,14 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::check::{NAMESPACE, SHARED};
-use crate::history::What;
+use crate::check::{NAMESPACE, SHARED, long};
+use crate::history::{Event, What};
 use crate::leaders;
 use crate::proxy::Mode;
 use crate::stage::{MEMBERS, PROXIED, Result, SLOTS, Stage};
 use crate::store::{Standing, Store};
 use crate::work::millis;
+use crate::worker::Workload;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Fault {
@@ -90,8 +91,23 @@ const ALL: [Fault; 31] = [
 ];
 
 /// The names of the workers' locks and of their elections.
-const NAMES: [&str; 11] =
-    ["jobs", "queue", "pages", "permits", "file", "fenced", "leader", "office", "desk", "shelf-0", "shelf-1"];
+const NAMES: [&str; 12] = [
+    "jobs",
+    "queue",
+    "pages",
+    "permits",
+    "file",
+    "fenced",
+    "leader",
+    "office",
+    "desk",
+    "shelf-0",
+    "shelf-1",
+    long::NAME,
+];
+
+/// About a third of the long queue.
+const GRANTS_BETWEEN_FAULTS: usize = 120;
 
 /// The kinds that `names` lists, with commas between them. All of them if it lists none.
 pub(crate) fn chosen(names: &str) -> Vec<Fault> {
@@ -137,11 +153,26 @@ impl Injector {
             }
             let pause = Duration::from_millis(rng.u64(100..1_500));
             let _ = timeout(pause, self.over.cancelled()).await;
+            if self.stage.workload == Workload::LongQueue && going.is_empty() {
+                self.over.run_until_cancelled(self.let_queue_move()).await.transpose()?;
+            }
         }
         while let Some(done) = going.join_next().await {
             done??;
         }
         Ok(())
+    }
+
+    /// Waits for some grants. Under faults without a break, hardly any waiter of the long queue would reach the front.
+    async fn let_queue_move(&self) -> Result {
+        let from = self.stage.history().len();
+        let is_grant = |event: &&Event| matches!(event.what, What::Granted { .. });
+        let moved = async {
+            while self.stage.history()[from..].iter().filter(is_grant).count() < GRANTS_BETWEEN_FAULTS {
+                sleep(millis(100)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), moved).await.map_err(|_| "the long queue stands still without a fault".into())
     }
 
     async fn inject(&self, fault: Fault, mut rng: Rng) -> Result {

@@ -138,6 +138,12 @@ pub(crate) enum What {
     /// The worker has closed its session.
     Finished,
 
+    /// In this run everybody waits in one long queue.
+    LongQueue,
+    /// The director starts a process that has an older version of the crate.
+    Older {
+        process: Process,
+    },
     /// The director stops a process ..
     Stopping {
         process: Process,

@@ -15,6 +15,7 @@
 //! | `TENURE_SEED` | the seed of the faults. Two runs with the same seed still differ, because the machine's timing does |
 //! | `TENURE_CHAOS_FAULTS` | the kinds of faults, such as `FullDatabase,RestartProxy`. All by default |
 //! | `TENURE_CHAOS_OLDER` | this program, built with an older version of the crate. Half of the workers run it. `scripts/soak --beside` sets it |
+//! | `TENURE_CHAOS_LONG` | the workers and `etcdctl` only wait in one long queue. It needs older workers. `scripts/soak --beside` sets it for its second run |
 //! | `TENURE_CHAOS_KEEP` | keeps the history and all logs. A run that fails always keeps them, and prints where they are |
 //!
 //! `cargo test --test chaos -- --check FILE` checks a history again.
@@ -34,6 +35,7 @@ mod held;
 mod history;
 mod leaders;
 mod locks;
+mod long;
 #[path = "../common/mesh.rs"]
 mod mesh;
 #[cfg(not(older))]
@@ -71,6 +73,7 @@ use crate::figures::Figures;
 use crate::history::{Event, Nanos, What};
 use crate::stage::{Result, SLOTS, Stage};
 use crate::store::Store;
+use crate::worker::Workload;
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -130,7 +133,11 @@ async fn interrupted() {
 }
 
 async fn play(seed: u64, length: Duration) -> Result {
-    let stage = Arc::new(Stage::build(seed, TTL).await?);
+    let workload = if env::var_os("TENURE_CHAOS_LONG").is_some() { Workload::LongQueue } else { Workload::Mixed };
+    let stage = Arc::new(Stage::build(seed, TTL, workload).await?);
+    if workload == Workload::LongQueue {
+        stage.note(What::LongQueue);
+    }
     let played = act(&stage, seed, length).await;
     let mut events = stage.close();
     events.sort_by_key(|event| event.at);
@@ -164,7 +171,12 @@ async fn act(stage: &Arc<Stage>, seed: u64, length: Duration) -> Result {
     let injecting = injector.run(fastrand::Rng::with_seed(seed));
     let commanding = tokio::spawn({
         let (stage, over) = (stage.clone(), over.clone());
-        async move { commands::turns(&stage, over).await }
+        async move {
+            match stage.workload {
+                Workload::Mixed => commands::turns(&stage, over).await,
+                Workload::LongQueue => commands::long_turns(&stage, over).await,
+            }
+        }
     });
     let (mut injecting, begun) = (std::pin::pin!(injecting), Instant::now());
     loop {

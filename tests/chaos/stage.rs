@@ -15,7 +15,7 @@ use crate::grpc_proxy::GrpcProxy;
 use crate::history::{DIRECTOR, Event, Process, What, now};
 use crate::mesh::Mesh;
 use crate::proxy::{self, Link};
-use crate::worker::{Config, VARIABLE};
+use crate::worker::{Config, VARIABLE, Workload};
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -36,6 +36,7 @@ pub(crate) const MESHED: usize = SLOTS - 3;
 pub(crate) struct Stage {
     pub(crate) etcd: Arc<Etcd>,
     pub(crate) ttl: Duration,
+    pub(crate) workload: Workload,
     /// From a member to a member.
     pub(crate) between: Vec<Vec<Link>>,
     /// From the workers of a slot to a member.
@@ -45,6 +46,8 @@ pub(crate) struct Stage {
     pub(crate) gateway: Gateway,
     /// One for each member.
     pub(crate) meshes: Vec<Mesh>,
+    /// This program, built with an older version of the crate.
+    older: Option<PathBuf>,
     workers: Mutex<Vec<Worker>>,
     history: Arc<Mutex<Vec<Event>>>,
     readers: Mutex<Vec<JoinHandle<()>>>,
@@ -59,7 +62,7 @@ struct Worker {
 }
 
 impl Stage {
-    pub(crate) async fn build(seed: u64, ttl: Duration) -> Result<Self> {
+    pub(crate) async fn build(seed: u64, ttl: Duration, workload: Workload) -> Result<Self> {
         let (etcd, between) = proxy::cluster(MEMBERS).await?;
         // In memory if possible: the workers write on their runtimes, which a busy disk would stop for a second.
         let memory = Path::new("/dev/shm");
@@ -93,12 +96,14 @@ impl Stage {
         Ok(Self {
             etcd,
             ttl,
+            workload,
             between,
             clients,
             endpoints,
             proxy: proxy.into(),
             gateway,
             meshes,
+            older: std::env::var_os("TENURE_CHAOS_OLDER").map(PathBuf::from),
             workers: Mutex::default(),
             history: Arc::default(),
             readers: Mutex::default(),
@@ -139,10 +144,19 @@ impl Stage {
             seed: lock(&self.seeds).u64(..),
             endpoints: self.endpoints[slot].clone(),
             is_proxied: slot == PROXIED,
+            workload: self.workload,
             ttl: self.ttl,
             file: self.file(),
         };
-        let (worker, reader) = Worker::spawn(&config, self.history.clone())?;
+        let program = match &self.older {
+            // In pairs, because even and odd workers have different settings.
+            Some(older) if config.process % 4 >= 2 => {
+                self.note(What::Older { process: config.process });
+                older.clone()
+            }
+            _ => std::env::current_exe()?,
+        };
+        let (worker, reader) = Worker::spawn(&program, &config, self.history.clone())?;
         lock(&self.readers).push(reader);
         match workers.get_mut(slot) {
             Some(last) => *last = worker,
@@ -233,11 +247,9 @@ impl Stage {
 }
 
 impl Worker {
-    fn spawn(config: &Config, history: Arc<Mutex<Vec<Event>>>) -> Result<(Self, JoinHandle<()>)> {
+    fn spawn(program: &Path, config: &Config, history: Arc<Mutex<Vec<Event>>>) -> Result<(Self, JoinHandle<()>)> {
         let complaints = config.file.with_file_name(format!("worker-{}.log", config.process));
-        // In pairs, because even and odd workers have different settings.
-        let older = std::env::var_os("TENURE_CHAOS_OLDER").filter(|_| config.process % 4 >= 2);
-        let mut command = Command::new(older.unwrap_or(std::env::current_exe()?.into()));
+        let mut command = Command::new(program);
         command.env(VARIABLE, serde_json::to_string(config)?);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(complaints)?);
         #[cfg(unix)]

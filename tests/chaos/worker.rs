@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check::NAMESPACE;
 use crate::history::{Event, Hold, Nanos, Process, What, now};
 use crate::together::SHELVES;
-use crate::{datagrams, leaders, requests, shares, steady, together, work};
+use crate::{datagrams, leaders, long, requests, shares, steady, together, work};
 
 /// The environment variable that makes a process a worker.
 pub(crate) const VARIABLE: &str = "TENURE_CHAOS_WORKER";
@@ -34,9 +34,19 @@ pub(crate) struct Config {
     pub(crate) endpoints: Vec<String>,
     /// Whether the endpoints lead to etcd's `grpc-proxy`.
     pub(crate) is_proxied: bool,
+    pub(crate) workload: Workload,
     pub(crate) ttl: Duration,
     /// The set in a file.
     pub(crate) file: PathBuf,
+}
+
+/// What the workers and the commands do in a run. Both at once would be too much for two cores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Workload {
+    /// They use every kind of lock, in short queues.
+    Mixed,
+    /// They all wait for one mutex.
+    LongQueue,
 }
 
 /// Where events go.
@@ -141,7 +151,16 @@ async fn run(config: Config, finish: CancellationToken) {
     let (asks, elements) = (AtomicU64::new(0), AtomicU64::new(0));
     let desk_closed = CancellationToken::new();
     let worker = Arc::new(Worker { config, log, session, kv, finish, desk_closed, asks, elements });
-    let mut seeds = fastrand::Rng::with_seed(worker.config.seed);
+    let seeds = fastrand::Rng::with_seed(worker.config.seed);
+    match worker.config.workload {
+        Workload::Mixed => mixed(&worker, seeds).await,
+        Workload::LongQueue => long::sessions(worker.clone(), client, seeds).await,
+    }
+    let _ = worker.session.close().await;
+    worker.log.say(What::Finished);
+}
+
+async fn mixed(worker: &Arc<Worker>, mut seeds: fastrand::Rng) {
     let mut tasks = JoinSet::new();
     let names = ["jobs", "jobs", "queue", "queue", "pages", "pages", "permits", "permits", SHELVES[0]];
     for (task, name) in names.into_iter().enumerate() {
@@ -168,8 +187,6 @@ async fn run(config: Config, finish: CancellationToken) {
     while let Some(done) = tasks.join_next().await {
         done.expect("no workload panics");
     }
-    let _ = worker.session.close().await;
-    worker.log.say(What::Finished);
 }
 
 pub(crate) async fn open(config: &Config, ttl: Duration) -> (Client, Session) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::long::Grants;
 use super::successes::{self, Tally};
 use super::{Facts, holds};
 use crate::history::{Event, Nanos};
@@ -15,13 +16,15 @@ pub(crate) struct Measures {
     given_away: usize,
     /// How often each kind of request succeeded.
     successes: BTreeMap<String, Tally>,
+    /// Who held in the long queue, if the run had one.
+    long: Option<Grants>,
 }
 
 impl Measures {
     pub(crate) fn of(events: &[Event], ttl: Nanos) -> Self {
         let facts = Facts::gather(events, ttl);
         let (latest, given_away) = (holds::latest(&facts), facts.given_away.len());
-        Self { latest, given_away, successes: successes::tallies(&facts) }
+        Self { latest, given_away, successes: successes::tallies(&facts), long: Grants::of(&facts) }
     }
 }
 
@@ -29,6 +32,9 @@ impl fmt::Display for Measures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let successes = self.successes.iter().map(|(what, tally)| format!("{what} {tally}"));
         writeln!(f, "succeeded: {}", successes.collect::<Vec<_>>().join(", "))?;
+        if let Some(grants) = self.long {
+            writeln!(f, "{grants}")?;
+        }
         writeln!(f, "latest end of work after its deadline: {:.1} ms", self.latest as f64 / 1e6)?;
         write!(f, "leases that etcd gave away before their time: {}", self.given_away)
     }

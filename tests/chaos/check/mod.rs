@@ -9,6 +9,7 @@ mod ending;
 mod given_away;
 mod holds;
 mod leaders;
+pub(crate) mod long;
 pub(crate) mod measures;
 mod observers;
 mod requests;
@@ -79,6 +80,8 @@ pub(crate) enum Rule {
     Steady,
     /// Every kind of request succeeds now and then.
     Successes,
+    /// The long queue is long at most of its grants, and every kind of client holds in it.
+    Long,
 }
 
 impl fmt::Display for Violation {
@@ -100,6 +103,7 @@ pub(crate) fn check(events: &[Event], ttl: Nanos) -> Vec<Violation> {
     ending::check(&facts, &mut found);
     steady::check(&facts, &mut found);
     successes::check(&facts, &mut found);
+    long::check(&facts, &mut found);
     found
 }
 
