@@ -303,7 +303,7 @@ fn a_late_key_proves_a_rewind() {
     assert!(world.tasks[1].place.is_none());
 }
 
-/// The same late request, while another session holds. A try that finds its own key believes that there was room.
+/// The same late request, while another session holds. A try must not take that key for its own.
 #[test]
 fn a_try_does_not_hold_by_the_late_key_of_an_earlier_place() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX; 2], 2));
@@ -323,4 +323,41 @@ fn a_fence_that_does_not_advance_proves_a_rewind() {
     play(&mut world, &[Restore]);
     play(&mut world, &give_up(1));
     assert!(world.apply(Acquire(2, Wait)).is_none(), "the session has kept its lease");
+}
+
+/// The revision up to which the try has seen room means nothing in the new history.
+#[test]
+fn a_try_does_not_hold_by_the_room_that_it_saw_before_a_rewind() {
+    let mut world = World::new(Plan { go_clients: 1, ..Plan::calm(&[Rule::MUTEX], 2) });
+    play(&mut world, &[Save, MoveFence(1), Acquire(0, TryAfterList), Advance(0), Restore, Go(0)]);
+    play(&mut world, &[Advance(0), Advance(0), Advance(0)]);
+    assert!(!world.holds(0));
+}
+
+/// Its first request has created the key. The list of the second is cut off by those who have come since.
+#[test]
+fn a_try_whose_answer_was_lost_holds_before_those_who_came_later() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX; 4], 4));
+    play(&mut world, &[Acquire(0, Try), Advance(0), Delay(0)]);
+    for t in 1..4 {
+        play(&mut world, &[Acquire(t, Wait), Advance(t)]);
+    }
+    world.calm_down();
+    assert!(world.holds(0));
+}
+
+/// Otherwise every try that fails would wake those who watch the queue.
+#[test]
+fn a_try_that_fails_writes_nothing() {
+    for mode in [Try, TryAfterList] {
+        let mut world = World::new(Plan::calm(&[Rule::MUTEX; 2], 2));
+        play(&mut world, &[Acquire(0, mode), Acquire(1, Wait)]);
+        if mode == TryAfterList {
+            play(&mut world, &[Advance(0)]);
+        }
+        play(&mut world, &[Advance(1)]);
+        let revision = world.etcd.store.revision;
+        world.calm_down();
+        assert!(world.tasks[0].place.is_none() && world.etcd.store.revision == revision, "{mode:?}");
+    }
 }

@@ -218,7 +218,7 @@ pub(crate) enum EnterMode {
     WithoutList,
     /// It also lists up to so many keys, in key order.
     Listing(usize),
-    /// Only if no key that it would wait for is newer than this revision. Otherwise it lists.
+    /// Only if no key that it would wait for is newer than this revision. It lists in either case.
     IfNoneAfter(Revision),
 }
 

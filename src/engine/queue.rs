@@ -105,7 +105,7 @@ enum Stage {
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Enter,
-    /// The keys up to this revision leave room for it.
+    /// The keys up to this revision have left room for it.
     Try(Revision),
     Peek(usize),
     Fence,

@@ -120,6 +120,8 @@ impl Request {
             }
             EnterMode::IfNoneAfter(known) => {
                 conditions.push(Compare::create_revision(prefix, CompareOp::Less, known + 1).with_range(self.end()));
+                // The condition has read the same keys.
+                then.push(list(ALL));
                 otherwise.push(list(self.rule.holders_and(1)));
             }
         }

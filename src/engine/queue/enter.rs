@@ -2,7 +2,8 @@
 //!
 //! 1. One request creates the key and lists the older ones. If these leave room, the place holds at once.
 //! 2. A try never waits. It creates its key only on the condition that nobody has come since it saw room. If others
-//!    come every time, it enters like everybody else, and leaves if there is no room.
+//!    come every time, it enters like everybody else, and leaves if there is no room. The condition only saves a write.
+//!    The try holds by its list, as in 1, because it may have seen the room in a history that was rewound since.
 //! 3. The oldest key that states its kind decides which kinds may use the name. Younger ones prove nothing, because
 //!    whoever is turned away has a key for a moment, too.
 
@@ -88,7 +89,12 @@ impl Queue {
         if place.stage == Stage::Ended {
             return self.leave(context, id);
         }
+        let is_try = place.tries.is_some();
         match (reply, &request.op) {
+            // An earlier request has created the key, and the try needs all keys to decide.
+            (Reply::Entered { listing: Some(Listing { cut: Some(_), .. }), .. }, _) if is_try => {
+                self.take_step(id, Step::Enter);
+            }
             (Reply::Entered { created, at, listing }, _) => self.entered(context, request, created, at, listing),
             (Reply::Listed(listing), Op::CheckKind) => self.kind_checked(context, id, &listing),
             (Reply::Listed(listing), _) => self.peeked(context, id, &listing),
@@ -115,7 +121,7 @@ impl Queue {
         listing: Option<Listing>,
     ) {
         let id = sent.place;
-        let Place { ref key, rule, step, tries, .. } = *self.places[&id];
+        let Place { ref key, rule, tries, .. } = *self.places[&id];
         let own =
             Listed { key: key.clone(), created, lease: context.config.lease, stated: Some(rule.stated()), seal: None };
         let ahead = listing.as_ref().map_or(self.line.len().max(self.facts.length), |listing| listing.length);
@@ -126,7 +132,7 @@ impl Queue {
         context.tell(id, PlaceEvent::Entered { created, ahead: tries.is_none().then_some(ahead) });
         self.waits.young.before_first_sweep.push(id);
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
-        if matches!(step, Step::Try(_)) || listing.as_ref().is_some_and(shows_room) {
+        if listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
             context.tell(id, PlaceEvent::Granted(None));
         } else if tries.is_some() {

@@ -4,7 +4,7 @@
 //! 2. A list proves a deletion only for keys that it would have shown, and that were not seen later.
 //! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
 
-use super::{Context, Facts, Part, Place, Queue, Stage, Step, TRIES};
+use super::{Context, Facts, Part, Place, Queue, Stage};
 use crate::engine::line::{Absence, Span, UNSEEN};
 use crate::engine::messages::{Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request};
 use crate::engine::rule::PerLane;
@@ -186,14 +186,8 @@ impl Queue {
         }
         self.ask(context, None);
         for (id, place) in &mut self.places {
-            match (place.stage, place.tries) {
-                // The room that a try has seen is no condition that it can rely on any more.
-                (Stage::Enters, Some(..TRIES)) => {
-                    place.tries = Some(0);
-                    place.step = Step::Enter;
-                }
-                (Stage::Waits(_) | Stage::Holds, _) => self.waits.unwatched[place.rule.lane()] = Some(UNSEEN),
-                _ => {}
+            if matches!(place.stage, Stage::Waits(_) | Stage::Holds) {
+                self.waits.unwatched[place.rule.lane()] = Some(UNSEEN);
             }
             if place.stage == Stage::Holds {
                 context.tell(*id, PlaceEvent::Doubted);
