@@ -6,6 +6,7 @@
 //! | [`connect`] | How is a client connected and logged in? |
 //! | [`reach`](crate::reach), a layer below | Which member gets a request? What happens if it fails or moves? |
 //! | [`requests`] | How long may a call take, and when is it repeated? |
+//! | [`budget`] | How many copies and repeats may be sent while etcd is slow? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`batch`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
@@ -13,6 +14,7 @@
 //! | [`history`] | What proves that etcd's history was rewound? |
 
 mod batch;
+pub(crate) mod budget;
 pub(crate) mod connect;
 pub(crate) mod endpoints;
 pub(crate) mod history;

@@ -14,10 +14,12 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
+//! | `queue/extra.rs`, [`credit`] | When is a request copied or repeated? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 
 #[cfg(all(test, feature = "fake"))]
 mod cases;
+pub(crate) mod credit;
 mod line;
 pub(crate) mod messages;
 mod queue;
@@ -31,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 
+use self::credit::{Credit, Extra};
 use self::line::Absence;
 use self::messages::{EngineConfig, HandOver, Notice, Output, PlaceId, Reply, Request, Wish};
 use self::queue::{Context, Queue};
@@ -87,7 +90,7 @@ impl Engine {
         self.report(key, |queue, context| queue.release(context, place, hand_over));
     }
 
-    /// Sends a copy of the request of a place, because a member may hang. The first answer counts.
+    /// Asks for a copy of the request of a place, because a member may hang. The first answer counts.
     pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
         self.report(key, |queue, context| queue.hurry(context, place));
     }
@@ -163,7 +166,8 @@ impl Engine {
     }
 
     pub(crate) fn needs_sweep(&self) -> bool {
-        !self.unswept.is_empty()
+        // Time brings credit, too.
+        !self.unswept.is_empty() || !self.context.unpaid.is_empty()
     }
 
     /// Watches the keys that are not young any more, repeats slow reads, and forgets the queues without places.
@@ -172,13 +176,21 @@ impl Engine {
             if self.queues[&prefix].is_idle() {
                 self.queues.remove(&prefix);
             }
-            self.report(&prefix, Queue::sweep);
+            self.report(&prefix, |queue, _| queue.sweep());
         }
     }
 
-    /// Draws all conclusions from what was reported, and returns what to do.
-    pub(crate) fn settle(&mut self) -> Vec<Output> {
-        // These come first, so that a busy queue does not keep all turns.
+    /// Draws all conclusions from what was reported, and returns what to do. Pays copies and repeats from `credit`.
+    pub(crate) fn settle(&mut self, credit: &mut Credit) -> Vec<Output> {
+        self.context.credit = *credit;
+        for extra in [Extra::Repeat, Extra::Copy] {
+            while self.context.credit.covers(extra)
+                && let Some(prefix) = self.context.unpaid.of(extra).pop_first()
+            {
+                self.settle_queue(prefix);
+            }
+        }
+        // These come before the others, so that a busy queue does not keep all turns.
         while self.context.turns > 0
             && let Some(prefix) = self.stalled.pop_front()
         {
@@ -190,6 +202,7 @@ impl Engine {
         while let Some(prefix) = self.changed.pop() {
             self.settle_queue(prefix);
         }
+        *credit = self.context.credit;
         take(&mut self.context.outputs)
     }
 

@@ -242,7 +242,8 @@ impl NumberPool {
             match self.try_lock(free).await {
                 Ok(Some(number)) => return Ok(number),
                 Err(error) if error.is_final() => return Err(error),
-                Ok(None) | Err(_) => sleep(delays.next()).await,
+                Ok(None) => sleep(delays.next()).await,
+                Err(_) => session.core().before_repeat(&mut delays).await,
             }
             pool.read_again();
         }

@@ -244,7 +244,7 @@ impl Once {
         }
         loop {
             let guard = self.mutex.lock().await?;
-            match guard.run(until_answered(|| has_run(&records, slot))).await {
+            match guard.run(until_answered(guard.session().core(), || has_run(&records, slot))).await {
                 Ok(Ok(true)) => return Ok(None),
                 Ok(Ok(false)) => return self.open(guard, slot, self.keep.unwrap_or(KEEP), None).await.map(Some),
                 Ok(Err(error)) => return Err(error),

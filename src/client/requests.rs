@@ -8,12 +8,14 @@ use std::time::Duration;
 use futures_util::future::{Shared, WeakShared};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::budget::Budget;
 use super::kv::Kv;
+use crate::engine::credit::Extra;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
 use crate::reach::Reach;
-use crate::retry;
+use crate::retry::{self, Delays};
 use crate::sync::lock;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 
@@ -47,6 +49,7 @@ pub(crate) struct Requests {
     pub(crate) reach: Option<Reach>,
     pub(crate) kv: Kv,
     pub(crate) call_limit: Duration,
+    pub(crate) budget: Arc<Budget>,
     last_login: Arc<Mutex<Option<PendingLogin>>>,
 }
 
@@ -63,7 +66,8 @@ impl Requests {
     pub(crate) fn new(connected: Connected, call_limit: Duration) -> Self {
         let Connected { client, endpoints, reach } = connected;
         let kv = Kv::new(client.kv_client().max_decoding_message_size(MAX_REPLY));
-        Self { client, endpoints, reach, kv, call_limit, last_login: Arc::default() }
+        let budget = Arc::new(Budget::new(call_limit));
+        Self { client, endpoints, reach, kv, call_limit, budget, last_login: Arc::default() }
     }
 
     pub(crate) fn watch_client(&self) -> WatchClient {
@@ -77,12 +81,37 @@ impl Requests {
         call: F,
     ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
         let call = timeout(self.call_limit, Box::pin(call));
+        let budget = self.budget.clone();
         async move {
-            match call.await {
+            let begun = Instant::now();
+            let outcome = match call.await {
                 Ok(reply) => reply.map_err(CallError::Etcd),
                 Err(_) => Err(CallError::TimedOut),
-            }
+            };
+            budget.count(&outcome, begun.elapsed());
+            outcome
         }
+    }
+
+    /// Waits until a call that has failed may be repeated: for the next delay, and for the budget. Cancel safe.
+    pub(crate) async fn before_repeat(&self, delays: &mut Delays) {
+        sleep(delays.next()).await;
+        self.budget.pay(Extra::Repeat).await;
+    }
+
+    /// Does the same, and returns `false` if the time is up, or if there is no budget `until` then.
+    async fn may_repeat(&self, delays: &mut Delays, until: Instant) -> bool {
+        if Instant::now() >= until {
+            return false;
+        }
+        sleep(delays.next()).await;
+        timeout_at(until, self.budget.pay(Extra::Repeat)).await.is_ok()
+    }
+
+    /// Waits until a call without an answer may be copied: for `patience`, and for the budget. Cancel safe.
+    pub(crate) async fn before_copy(&self, patience: Duration) {
+        sleep(patience).await;
+        self.budget.pay(Extra::Copy).await;
     }
 
     /// Returns the error that the user sees for a call that failed. It names the endpoints.
@@ -131,17 +160,22 @@ impl Requests {
     pub(crate) async fn retry<T, F: Future<Output = Result<T, CallError>>>(&self, calls: impl Fn() -> F) -> Result<T> {
         let mut delays = retry::delays();
         loop {
-            let error = match calls().await {
+            match calls().await {
                 Ok(reply) => return Ok(reply),
-                Err(error) => error,
+                Err(error) => self.recover(error).await?,
             };
-            match error.verdict() {
-                Verdict::Never => return Err(self.failed(error)),
-                Verdict::Reauthenticate => self.reauthenticate().await?,
-                _ => {}
-            }
-            sleep(delays.next()).await;
+            self.before_repeat(&mut delays).await;
         }
+    }
+
+    /// Logs in again if that is why a call has failed, and gives its error back. Fails if etcd refuses for good.
+    async fn recover(&self, error: CallError) -> Result<CallError> {
+        match error.verdict() {
+            Verdict::Never => return Err(self.failed(error)),
+            Verdict::Reauthenticate => self.reauthenticate().await?,
+            _ => {}
+        }
+        Ok(error)
     }
 
     /// Revokes a lease, and completes when etcd does not know it any more. The caller limits the time.
@@ -149,19 +183,21 @@ impl Requests {
     /// Returns an error if etcd refuses for good, as when the user may not write a key of the lease. Nobody renews the
     /// lease then, so it expires by itself.
     pub(crate) async fn revoke(&self, lease: i64) -> Result<()> {
-        self.retry(|| async {
+        let mut delays = retry::delays();
+        loop {
             match self.call(self.client.lease_client().revoke(lease)).await {
-                Err(error) if error.verdict() != Verdict::NoLease => Err(error),
-                _ => Ok(()),
-            }
-        })
-        .await
+                Err(error) if error.verdict() != Verdict::NoLease => self.recover(error).await?,
+                _ => return Ok(()),
+            };
+            // Like every deletion, it does not wait for the budget.
+            sleep(delays.next()).await;
+        }
     }
 
     /// Commits `txn` once. Sends it again, for as long as one call may take, only with proof that it had no effect.
     /// Every failure without that proof is [`Error::Unknown`].
     pub(crate) async fn write_once(&self, txn: &Txn) -> Result<TxnResponse> {
-        let begun = Instant::now();
+        let until = Instant::now() + self.call_limit;
         let mut delays = retry::delays();
         loop {
             let mut kv = self.kv.clone();
@@ -180,9 +216,13 @@ impl Requests {
                 Verdict::Again if matches!(&error, CallError::Etcd(error) if is_compacted(error)) => {
                     return Err(self.failed(error));
                 }
-                Verdict::Again if begun.elapsed() < self.call_limit => sleep(delays.next()).await,
-                Verdict::Reauthenticate if begun.elapsed() < self.call_limit => self.reauthenticate().await?,
+                Verdict::Again => {}
+                Verdict::Reauthenticate if Instant::now() < until => self.reauthenticate().await?,
                 _ => return Err(self.failed(error)),
+            }
+            let may_repeat = self.may_repeat(&mut delays, until).await;
+            if !may_repeat {
+                return Err(self.failed(error));
             }
         }
     }
@@ -193,7 +233,7 @@ impl Requests {
         &self,
         read: impl Fn(Kv) -> F,
     ) -> Result<T> {
-        let started = Instant::now();
+        let until = Instant::now() + self.call_limit;
         let mut delays = retry::delays();
         let mut answers = FuturesUnordered::new();
         loop {
@@ -201,20 +241,19 @@ impl Requests {
             answers.push(self.call(read(kv)));
             // Twice as long each time, in case the whole cluster is slow.
             let patience = self.call_limit / 10 * (1 << (answers.len() - 1));
-            let Ok(Some(answer)) = timeout(patience, answers.next()).await else { continue };
+            let answer = tokio::select! {
+                biased;
+                answer = answers.select_next_some() => answer,
+                () = self.before_copy(patience) => continue,
+            };
             let error = match answer {
                 Ok(reply) => return Ok(reply),
-                Err(error) => error,
+                Err(error) => self.recover(error).await?,
             };
-            match error.verdict() {
-                Verdict::Never => return Err(self.failed(error)),
-                Verdict::Reauthenticate => self.reauthenticate().await?,
-                _ => {}
-            }
-            if started.elapsed() >= self.call_limit {
+            let may_repeat = self.may_repeat(&mut delays, until).await;
+            if !may_repeat {
                 return Err(self.failed(error));
             }
-            sleep(delays.next()).await;
         }
     }
 }

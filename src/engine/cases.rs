@@ -361,3 +361,33 @@ fn a_try_that_fails_writes_nothing() {
         assert!(world.tasks[0].place.is_none() && world.etcd.store.revision == revision, "{mode:?}");
     }
 }
+
+#[test]
+fn copies_and_repeats_wait_for_credit() {
+    let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
+    play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Sweep(0)]);
+    assert_eq!(sent(&world).len(), 1);
+    play(&mut world, &[Earn(0), Sweep(0)]);
+    assert_eq!(sent(&world).len(), 3);
+}
+
+#[test]
+fn a_read_is_neither_copied_nor_repeated_without_credit() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
+    play(&mut world, &[Break(1), Mend(1), Spend(1)]);
+    play(&mut world, &[Sweep(1); 50]);
+    assert_eq!(sent(&world).len(), 1);
+    play(&mut world, &[Fail(0, Failure::Unknown), Sweep(1)]);
+    assert_eq!(sent(&world).len(), 0);
+    play(&mut world, &[Earn(1), Sweep(1)]);
+    assert_eq!(sent(&world).len(), 1);
+}
+
+/// Neither the repeat of the place's own request nor that of the deletion keeps the key in the queue.
+#[test]
+fn a_deletion_needs_no_credit() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Spend(0), Acquire(0, Wait), Advance(0), Delay(0), Release(0, AtOnce)]);
+    play(&mut world, &[Fail(0, Failure::Unknown), Advance(0)]);
+    assert_eq!(keys(&world), 0);
+}

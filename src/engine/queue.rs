@@ -5,6 +5,7 @@
 //! 3. A place has at most one request on its way, and the queue at most one read for all places.
 
 mod enter;
+mod extra;
 mod learn;
 mod leave;
 mod long;
@@ -14,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
+use self::extra::Unpaid;
+use super::credit::Credit;
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::rule::{Lane, PerLane, Rule};
@@ -33,6 +36,9 @@ pub(super) struct Context {
     pub(super) fence: Revision,
     /// How many more requests may be sent.
     pub(super) turns: usize,
+    /// How many more of them may be copies or repeats.
+    pub(super) credit: Credit,
+    pub(super) unpaid: Unpaid,
     pub(super) outputs: Vec<Output>,
     numbers: Arc<KeyNumbers>,
     last_id: u64,
@@ -49,6 +55,8 @@ pub(super) struct Queue {
     places: BTreeMap<PlaceId, Box<Place>>,
     owners: HashMap<Key, PlaceId>,
     requests: BTreeMap<RequestId, Sent>,
+    /// Those of them that have to be copied.
+    overdue: BTreeSet<RequestId>,
     /// Places whose [`Step`] has to be sent.
     due: VecDeque<PlaceId>,
     line: Line,
@@ -207,6 +215,8 @@ impl Context {
             turns: config.limits.turns,
             config: Arc::new(config),
             fence: 0,
+            credit: Credit::default(),
+            unpaid: Unpaid::default(),
             outputs: Vec::new(),
             numbers,
             last_id: 0,
@@ -248,6 +258,7 @@ impl Queue {
             places: BTreeMap::new(),
             owners: HashMap::new(),
             requests: BTreeMap::new(),
+            overdue: BTreeSet::new(),
             due: VecDeque::new(),
             line: Line::default(),
             facts: Facts::default(),
@@ -262,6 +273,7 @@ impl Queue {
         self.serve_waiters(context);
         self.watch_own_keys(context);
         self.send_steps(context);
+        self.send_copies(context);
         self.line.forget_deletions(self.requests.keys().next().copied().unwrap_or(RequestId::MAX));
     }
 
@@ -278,18 +290,6 @@ impl Queue {
         *copies -= 1;
         if *copies == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
             self.conclude(context, id, reply);
-        }
-    }
-
-    pub(super) fn hurry(&mut self, context: &mut Context, id: PlaceId) {
-        let Some(place) = self.places.get(&id) else { return };
-        let is_its_own = |request: &Request| match &request.op {
-            Op::Leave { keys, .. } => keys.contains(&place.key),
-            Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_) => false,
-            _ => request.place == id,
-        };
-        if let Some((&request, _)) = self.requests.iter().find(|(_, sent)| is_its_own(&sent.request)) {
-            self.copy(context, request);
         }
     }
 
@@ -313,7 +313,7 @@ impl Queue {
         self.is_idle() || has_young || self.waits.read.is_some() || !self.exits.batches.is_empty()
     }
 
-    pub(super) fn sweep(&mut self, context: &mut Context) {
+    pub(super) fn sweep(&mut self) {
         self.age_places();
         self.due.shrink_to_fit();
         self.exits.batches.clear();
@@ -321,23 +321,14 @@ impl Queue {
         read.sweeps += 1;
         // All waiters depend on this read, and the member that was asked may hang.
         if read.copy_after.contains(&read.sweeps) {
-            let request = read.request;
-            self.copy(context, request);
+            self.overdue.insert(read.request);
         }
-    }
-
-    fn copy(&mut self, context: &mut Context, id: RequestId) {
-        let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("the request is on its way");
-        *copies += 1;
-        let mut copy = Request::clone(request);
-        copy.fence = context.fence;
-        self.may_come_late(&copy);
-        context.outputs.push(Output::Send(Arc::new(copy)));
     }
 
     /// Ends a request. Later replies to its copies count for nothing.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
         let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("the request is on its way");
+        self.overdue.remove(&id);
         let is_deletion = matches!(request.op, Op::Leave { .. });
         if has_turn {
             context.turns += 1;

@@ -16,7 +16,7 @@
 //!
 //! # What is imitated
 //!
-//! The I/O of a session: its connection, its watch stream, its datagrams, the renewal of its lease, and the reads by
+//! The I/O of a session: its connection, its watch stream, its datagrams, its budget, the renewal of its lease, and the reads by
 //! which it checks the history after a break.
 
 mod etcd;

@@ -45,14 +45,16 @@ pub(crate) enum Verdict {
 
 use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 
+/// The members have not kept up with what they have accepted.
+pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
+
 /// The whole texts with which etcd refuses a request. Their codes do not count: they differ between versions, and etcd's
 /// `grpc-proxy` drops them.
 const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: no leader", Again),
     ("etcdserver: not capable", Again),
     ("etcdserver: rpc not supported for learner", Again),
-    // The members have not kept up with what they have accepted.
-    ("etcdserver: too many requests", Again),
+    (OVERLOAD, Again),
     ("etcdserver: mvcc: required revision has been compacted", Again),
     // A member that lags does not have it yet.
     ("etcdserver: mvcc: required revision is a future revision", Again),

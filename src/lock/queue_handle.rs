@@ -140,7 +140,7 @@ impl QueueHandle {
                     Err(error) if error.may_pass() => last_error = error,
                     answer => return answer,
                 }
-                sleep(delays.next()).await;
+                self.session.core().before_repeat(&mut delays).await;
             }
         };
         tokio::select! {

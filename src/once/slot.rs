@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::records::{JobRecords, RecordValue};
 use super::status::JobTry;
@@ -15,6 +15,7 @@ use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::owner::lease_of;
 use crate::retry;
+use crate::session::Core;
 use crate::session::lease::random_id;
 use crate::session::watch::list::wait_deleted;
 use etcd_client::{PutOptions, Txn, TxnOp};
@@ -134,16 +135,19 @@ impl Slot {
             let put = TxnOp::put(key, &*value, Some(PutOptions::new().with_lease(lease)));
             self.guard.txn(Txn::new().and_then([put]))
         };
-        until_answered(put).await.map(|_| ())
+        until_answered(self.guard.session().core(), put).await.map(|_| ())
     }
 }
 
 /// Repeats a request as long as its error may pass.
-pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(request: impl Fn() -> F) -> Result<T> {
+pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
+    core: &Core,
+    request: impl Fn() -> F,
+) -> Result<T> {
     let mut delays = retry::delays();
     loop {
         match request().await {
-            Err(error) if error.may_pass() => sleep(delays.next()).await,
+            Err(error) if error.may_pass() => core.before_repeat(&mut delays).await,
             answer => return answer,
         }
     }
@@ -176,7 +180,7 @@ impl Drop for PendingRecord<'_> {
                     let found = loop {
                         match core.read(|mut kv| async move { kv.get(record.as_str(), None).await }).await {
                             Ok(found) => break found,
-                            Err(_) => sleep(delays.next()).await,
+                            Err(_) => core.before_repeat(&mut delays).await,
                         }
                     };
                     if found.kvs().iter().any(|record| lease_of(record) == lease) {

@@ -189,7 +189,7 @@ impl Core {
         running.lease.learn_fence(running.engine.fence());
         // To obey can give the engine a new input: a watch that is still open begins at once.
         loop {
-            let outputs = running.engine.settle();
+            let outputs = self.budget.with_credit(|credit| running.engine.settle(credit));
             if outputs.is_empty() {
                 return;
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::close::close;
 use super::core::{Core, Phase};
@@ -65,6 +65,10 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
             break;
         }
         tracing::warn!(lease = lease.id, %loss, "the session lost its lease and asks for a new one");
+        if loss == Loss::Expired {
+            // If etcd is overloaded, thousands of sessions come back at this moment.
+            core.budget.lower();
+        }
         let last = lease.id;
         core.phase.send_replace(Phase::Between { last, refusal: None });
         drop(lease);
@@ -107,7 +111,7 @@ async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
             }
         }
         tokio::select! {
-            () = sleep(delays.next()) => {}
+            () = core.before_repeat(&mut delays) => {}
             () = core.closing.cancelled() => return None,
         }
     }
@@ -208,14 +212,17 @@ impl Renewer {
             // Wait longer each time, in case the whole cluster is slow.
             let patience = FIRST_TRY.max(begun.elapsed() / 5);
             answers.push(tokio::spawn(self.requests.call(call())));
-            let Ok(Some(task)) = timeout_at(until.min(Instant::now() + patience), answers.next()).await else {
-                continue;
+            let task = tokio::select! {
+                biased;
+                task = answers.select_next_some() => task,
+                () = sleep_until(until) => break,
+                () = self.requests.before_copy(patience) => continue,
             };
             // The task fails only if the runtime shuts down.
             let Ok(answer) = task else { return Err(Error::Closed) };
             match answer {
                 Ok(reply) => return Ok(reply),
-                Err(CallError::TimedOut) => {}
+                Err(CallError::TimedOut) => break,
                 Err(CallError::Etcd(error)) => {
                     if verdict(&error) == Verdict::Reauthenticate {
                         self.requests.reauthenticate().await?;

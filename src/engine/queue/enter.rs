@@ -57,10 +57,16 @@ impl Queue {
     }
 
     pub(super) fn send_steps(&mut self, context: &mut Context) {
+        let mut unpaid = Vec::new();
         while context.turns > 0
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
+            let is_paid = self.pay_repeat(context, id);
+            if !is_paid {
+                unpaid.push(id);
+                continue;
+            }
             let enter = |mode| Op::Enter { key: place.key.clone(), value: place.value.clone(), mode };
             let limit = context.config.limits.list.max(place.rule.permits as usize);
             let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
@@ -78,6 +84,9 @@ impl Queue {
             };
             self.place(id).has_request = true;
             self.send(context, id, op);
+        }
+        for id in unpaid.into_iter().rev() {
+            self.due.push_front(id);
         }
     }
 

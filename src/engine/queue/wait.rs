@@ -225,7 +225,11 @@ impl Queue {
     }
 
     pub(super) fn read(&mut self, context: &mut Context, id: PlaceId, op: Op) {
-        if self.waits.read.is_none() && context.turns > 0 {
+        if self.waits.read.is_some() || context.turns == 0 {
+            return;
+        }
+        let is_paid = self.pay_repeat(context, id);
+        if is_paid {
             let copy_after = self.copies_of(context, &op);
             let request = self.send(context, id, op);
             self.waits.read = Some(PendingRead { request, sweeps: 0, copy_after });

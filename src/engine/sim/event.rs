@@ -4,6 +4,7 @@ use super::etcd;
 use super::stream::StreamState;
 use super::world::{CLUSTER, Packet, World};
 use crate::engine::Engine;
+use crate::engine::credit::Credit;
 use crate::engine::messages::{Failure, HandOver, Notice, Op, Reply, WaitMode};
 use crate::name::{Revision, fence_key};
 use crate::testing::fake::model::Model;
@@ -27,6 +28,10 @@ pub(in crate::engine) enum Event {
 
     // By the number of a session.
     Sweep(usize),
+    /// Other requests use up its budget.
+    Spend(usize),
+    /// Time fills it.
+    Earn(usize),
     /// Its watch with this number begins at a member that lags by so many revisions, or tells something.
     Watch(usize, usize, Revision),
     Deny(usize),
@@ -68,6 +73,8 @@ impl World {
             }
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
             Event::Sweep(s) => self.report(s, Engine::sweep),
+            Event::Spend(s) => self.sessions[s].credit = Credit::default(),
+            Event::Earn(s) => self.sessions[s].credit = Credit::FULL,
             Event::Watch(s, w, lag) => self.sessions[s].stream.can_advance(w).then(|| self.watch(s, w, lag))?,
             Event::Deny(s) => {
                 self.sessions[s].stream.deny()?;

@@ -29,7 +29,7 @@ pub(in crate::engine) struct Plan {
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::engine) enum Fault {
-    /// Requests and replies are lost, or arrive late or twice.
+    /// Requests and replies are lost, or arrive late or twice. The budget runs out.
     Wire,
     Break,
     Cancel,

@@ -8,6 +8,7 @@ use super::plan::Fault;
 use super::stream::StreamState;
 use super::world::World;
 use crate::engine::Engine;
+use crate::engine::credit::Credit;
 use crate::engine::messages::{Failure, HandOver, WaitMode};
 
 /// For so many steps things may go wrong.
@@ -121,6 +122,9 @@ impl World {
             if self.living_lease(s).is_none() {
                 events.push(Event::Renew(s));
             }
+            if session.credit <= Credit::RESERVE {
+                events.push(Event::Earn(s));
+            }
             if session.engine.as_ref().is_some_and(Engine::needs_sweep) {
                 events.push(Event::Sweep(s));
             }
@@ -132,6 +136,7 @@ impl World {
         let (fault, _) = self.plan.faults.iter().find(|(_, rate)| rng.u32(..1000) < *rate)?;
         let [t, s, p] = [self.tasks.len(), self.sessions.len(), self.packets.len().max(1)].map(|all| rng.usize(..all));
         let events: &[Event] = match fault {
+            Fault::Wire if rng.u8(..8) == 0 => &[Spend(s)],
             Fault::Wire => &[Fail(p, Failure::Again), Fail(p, Failure::Unknown), Delay(p), Delay(p), Hurry(t)],
             Fault::Break => &[Break(s)],
             Fault::Cancel => &[Release(t, HandOver::AtOnce)],

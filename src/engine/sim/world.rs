@@ -11,6 +11,7 @@ use super::promises::Ledger;
 use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
+use crate::engine::credit::Credit;
 use crate::engine::messages::{
     End, EngineConfig, Limits, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId, WaitMode, Wish,
 };
@@ -64,6 +65,7 @@ pub(super) struct SimSession {
     pub(super) idle_reads: u32,
     /// The last part that it has asked for. It is forgotten if a place enters or the stream breaks.
     pub(super) part: Option<SimPart>,
+    pub(super) credit: Credit,
     /// The newest request of its engine.
     pub(super) last_request: RequestId,
 }
@@ -161,6 +163,7 @@ impl World {
         session.lease = lease;
         session.part = None;
         session.last_request = 0;
+        session.credit = Credit::FULL;
         let mut engine = Engine::new(config, session.numbers.clone());
         engine.learn_fence(self.etcd.store.revision);
         session.engine = Some(engine);
@@ -230,9 +233,9 @@ impl World {
     }
 
     pub(super) fn settle(&mut self, s: usize, report: impl FnOnce(&mut Engine)) {
-        let Some(engine) = &mut self.sessions[s].engine else { return };
+        let SimSession { engine: Some(engine), credit, .. } = &mut self.sessions[s] else { return };
         report(engine);
-        let outputs = engine.settle();
+        let outputs = engine.settle(credit);
         let loss =
             outputs.iter().find_map(|output| if let Output::EndLease(loss) = output { Some(*loss) } else { None });
         // No caller believes what it is told under a lease that has ended.

@@ -76,7 +76,7 @@ pub(super) async fn reach(records: &JobRecords, window: Window) {
 /// Begins the next try of a slot under the job's lock. Returns `None` if the slot has run, or has no tries left. Its
 /// records are kept for `keep` after its window.
 pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Duration) -> Result<Option<Slot>> {
-    if guard.run(until_answered(|| has_run(job, window))).await?? {
+    if guard.run(until_answered(guard.session().core(), || has_run(job, window))).await?? {
         return Ok(None);
     }
     let records = job.records()?;
@@ -85,7 +85,7 @@ pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Dur
     if job.counts == Counts::FromStart {
         return job.open(guard, &id, keep, Some(window)).await.map(Some);
     }
-    let tries = guard.run(until_answered(|| records.tries(&id))).await??.len();
+    let tries = guard.run(until_answered(guard.session().core(), || records.tries(&id))).await??.len();
     let Some(&pause) = PAUSES.get(tries) else {
         tracing::error!(name = guard.name(), slot = id, tries, "a slot has failed too often, and is given up");
         records

@@ -112,7 +112,7 @@ impl KeyWriter {
             }
             tokio::select! {
                 () = lease.over() => {}
-                () = sleep(delays.next()) => {}
+                () = core.before_repeat(&mut delays) => {}
             }
         }
         Err(Unwritten::NoLease)

@@ -97,7 +97,8 @@ impl Isolation {
                 return Err(Error::InvalidOption { option: "isolated_thread", reason: reason.to_owned() });
             }
         };
-        let requests = Requests::new(connected, core.call_limit);
+        let mut requests = Requests::new(connected, core.call_limit);
+        requests.budget = core.budget.clone();
         let renewer = Renewer { core, requests };
         let lease = renewer.first_grant(patience).await?;
         Ok((renewer, lease))

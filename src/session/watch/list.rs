@@ -5,7 +5,6 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
-use tokio::time::sleep;
 
 use super::{Scope, Watcher};
 use crate::engine::messages::Notice;
@@ -71,7 +70,7 @@ impl ListWatch {
                 Err(error @ Error::Etcd { code: code::PERMISSION_DENIED, .. }) => return Err(error),
                 Err(error) => tracing::debug!(%error, "could not list the keys"),
             }
-            sleep(self.delays.next()).await;
+            self.core.before_repeat(&mut self.delays).await;
         }
     }
 
