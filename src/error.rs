@@ -245,6 +245,11 @@ impl Error {
         Self::Etcd { code: *code, message: message.clone(), source: message.as_str().into() }
     }
 
+    /// Returns whether a transaction was longer than etcd allows (`--max-txn-ops`).
+    pub(crate) fn has_too_many_operations(&self) -> bool {
+        matches!(self, Self::Etcd { message, .. } if message.contains("too many operations"))
+    }
+
     /// Says where it happened, if that is known and was not said yet.
     pub(crate) fn at(mut self, endpoints: &str) -> Self {
         if let Self::Etcd { message, .. } = &mut self

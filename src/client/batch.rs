@@ -24,7 +24,7 @@ impl Requests {
                     found.extend(more);
                     keys = rest;
                 }
-                Err(error) if is_too_long(&error) && batch.len() > 1 => size = batch.len() / 2,
+                Err(error) if error.has_too_many_operations() && batch.len() > 1 => size = batch.len() / 2,
                 Err(error) => return Err(error),
             }
         }
@@ -46,8 +46,4 @@ impl Requests {
         }
         Ok(found)
     }
-}
-
-fn is_too_long(error: &Error) -> bool {
-    matches!(error, Error::Etcd { message, .. } if message.contains("too many operations"))
 }

@@ -27,8 +27,15 @@ pub(crate) enum Response {
     Txn(TxnResponse),
 }
 
+/// The operations of a transaction that etcd has performed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Branch {
+    Then,
+    Otherwise,
+}
+
 impl Request {
-    pub(crate) fn encode(&self) -> Call {
+    pub(super) fn encode(&self) -> Call {
         let get = |options| Call::Get(self.name.prefix().into(), options);
         let rewrite = || self.put(self.config.fence_key.as_bytes(), self.config.fence_value.as_bytes());
         match &self.op {
@@ -60,19 +67,25 @@ impl Request {
     }
 
     /// Returns `None` if the response is incomplete.
-    pub(crate) fn decode(&self, response: &Response) -> Option<Reply> {
+    pub(super) fn decode(&self, response: &Response) -> Option<Reply> {
         let revision = |header: Option<&ResponseHeader>| header.map(ResponseHeader::revision);
-        let txn = match response {
-            Response::Get(get) => return Some(Reply::Listed(self.listing(get, revision(get.header())?))),
+        match response {
+            Response::Get(get) => Some(Reply::Listed(self.listing(get, revision(get.header())?))),
             Response::Delete(one) => {
-                return Some(Reply::Written { at: revision(one.header())?, existed: vec![one.deleted() > 0] });
+                Some(Reply::Written { at: revision(one.header())?, existed: vec![one.deleted() > 0] })
             }
-            Response::Txn(txn) => txn,
-        };
-        let at = revision(txn.header())?;
+            Response::Txn(txn) => {
+                let branch = if txn.succeeded() { Branch::Then } else { Branch::Otherwise };
+                self.decode_txn(revision(txn.header())?, branch, &txn.op_responses())
+            }
+        }
+    }
+
+    /// Does the same with the responses to the request's operations in a transaction at the revision `at`.
+    pub(super) fn decode_txn(&self, at: Revision, branch: Branch, responses: &[TxnOpResponse]) -> Option<Reply> {
         let mut ranges = Vec::new();
         let mut existed = Vec::new();
-        for response in txn.op_responses() {
+        for response in responses {
             match response {
                 TxnOpResponse::Get(get) => ranges.push(get),
                 TxnOpResponse::Delete(delete) => existed.push(delete.deleted() > 0),
@@ -81,7 +94,7 @@ impl Request {
         }
         let listing = |index: usize| ranges.get(index).map(|range| self.listing(range, at));
         Some(match &self.op {
-            Op::Enter { .. } if txn.succeeded() => Reply::Entered { created: at, at, listing: listing(0) },
+            Op::Enter { .. } if branch == Branch::Then => Reply::Entered { created: at, at, listing: listing(0) },
             // The other branch of `enter` reads the own key, the fence key, and perhaps a list.
             Op::Enter { .. } => match (ranges.first()?.kvs(), ranges.get(1)?.kvs()) {
                 ([own], _) => Reply::Entered { created: own.create_revision(), at, listing: listing(2) },
@@ -99,34 +112,46 @@ impl Request {
     }
 
     fn enter(&self, key: &Key, value: &[u8], mode: EnterMode) -> Txn {
-        let prefix = self.name.prefix();
-        let fence_key = self.config.fence_key.as_bytes();
-        let list = |limit| TxnOp::get(prefix, Some(self.range(limit)));
+        let mut conditions = vec![self.fence_is_unchanged()];
+        conditions.extend(self.may_enter(key, mode));
         let find = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
-        let mut conditions = vec![
-            Compare::mod_revision(fence_key, CompareOp::Equal, self.fence),
-            Compare::create_revision(key.to_vec(), CompareOp::Equal, 0),
-        ];
-        let mut then = Vec::with_capacity(2);
-        let mut otherwise = vec![find(key), find(fence_key)];
+        let mut otherwise = vec![find(key), find(self.config.fence_key.as_bytes())];
         match mode {
-            EnterMode::WithoutList => {}
-            EnterMode::Listing(limit) => {
-                then.push(list(limit));
-                // A try is decided by this reply, also if an earlier request has created its key.
-                if limit == ALL {
-                    otherwise.push(list(limit));
-                }
-            }
-            EnterMode::IfNoneAfter(known) => {
-                conditions.push(Compare::create_revision(prefix, CompareOp::Less, known + 1).with_range(self.end()));
-                // The condition has read the same keys.
-                then.push(list(ALL));
-                otherwise.push(list(self.rule.holders_and(1)));
-            }
+            // A try is decided by this reply, also if an earlier request has created its key.
+            EnterMode::Listing(ALL) => otherwise.push(self.list(ALL)),
+            EnterMode::IfNoneAfter(_) => otherwise.push(self.list(self.rule.holders_and(1))),
+            EnterMode::Listing(_) | EnterMode::WithoutList => {}
         }
-        then.push(self.put(key, value));
-        Txn::new().when(conditions).and_then(then).or_else(otherwise)
+        Txn::new().when(conditions).and_then(self.list_and_put(key, value, mode)).or_else(otherwise)
+    }
+
+    pub(super) fn fence_is_unchanged(&self) -> Compare {
+        Compare::mod_revision(self.config.fence_key.as_bytes(), CompareOp::Equal, self.fence)
+    }
+
+    /// Returns the conditions of [`Op::Enter`], apart from the fence.
+    pub(super) fn may_enter(&self, key: &Key, mode: EnterMode) -> Vec<Compare> {
+        let mut conditions = vec![Compare::create_revision(key.to_vec(), CompareOp::Equal, 0)];
+        if let EnterMode::IfNoneAfter(known) = mode {
+            let none_after = Compare::create_revision(self.name.prefix(), CompareOp::Less, known + 1);
+            conditions.push(none_after.with_range(self.end()));
+        }
+        conditions
+    }
+
+    /// Returns what [`Op::Enter`] does if its conditions are true.
+    pub(super) fn list_and_put(&self, key: &Key, value: &[u8], mode: EnterMode) -> Vec<TxnOp> {
+        let put = self.put(key, value);
+        match mode {
+            EnterMode::WithoutList => vec![put],
+            EnterMode::Listing(limit) => vec![self.list(limit), put],
+            // The condition has read the same keys.
+            EnterMode::IfNoneAfter(_) => vec![self.list(ALL), put],
+        }
+    }
+
+    fn list(&self, limit: usize) -> TxnOp {
+        TxnOp::get(self.name.prefix(), Some(self.range(limit)))
     }
 
     fn put(&self, key: &[u8], value: &[u8]) -> TxnOp {

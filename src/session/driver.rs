@@ -7,6 +7,7 @@
 //! 3. One task sweeps for all places, and sleeps while there is nothing to sweep.
 
 pub(crate) mod claim;
+mod outbox;
 mod send;
 pub(super) mod state;
 pub(crate) mod view;
@@ -265,7 +266,7 @@ impl Core {
             self.check_lease();
         }
         for request in deferred.requests {
-            self.launch(request);
+            self.post(request);
         }
         for place in &deferred.woken {
             place.changed.notify_waiters();

@@ -1,65 +1,88 @@
 //! Takes the engine's requests to etcd, and its replies back.
 //!
-//! 1. Each request has a task. So it goes on whatever its caller does.
+//! 1. Each call has a task. So it goes on whatever its caller does.
 //! 2. No request is dropped before its time limit, because a connection ends after some 1,000 unwanted answers.
 //! 3. The engine repeats a request as soon as it hears of a failure. So the delay between retries comes before that.
 //!    The engine itself waits for the budget.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::time::{Instant, sleep};
 
 use super::state::RunningEngine;
 use super::view::PlaceView;
-use crate::engine::messages::{Failure, Op, Reply, Request};
+use crate::engine::bundle::{Bundle, BundleReply};
+use crate::engine::messages::{Failure, Op, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
 use crate::retry;
 use crate::session::core::Core;
 
 impl Core {
-    pub(super) fn launch(self: &Arc<Self>, request: Arc<Request>) {
+    pub(super) fn launch(self: &Arc<Self>, bundle: Bundle) {
+        self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
         self.spawn(async move {
-            let reply = match core.call(core.send(&request)).await {
+            let outcome = core.call(core.send(&bundle)).await;
+            core.driver.outbox.calls.fetch_sub(1, Relaxed);
+            let error = match outcome {
                 // After a rewind, no reply counts while the watch stream of the former history may still report.
-                Ok(reply) if core.watches_this_history() => Some(reply),
+                Ok(reply) if core.watches_this_history() => return core.deliver(&bundle, reply),
                 // Such a reply is as good as none.
-                Ok(_) => core.fail(&request, CallError::TimedOut).await,
-                Err(error) => core.fail(&request, error).await,
+                Ok(_) => CallError::TimedOut,
+                Err(error) => error,
             };
-            if let Some(reply) = reply {
-                core.report(|running| running.engine.replied(&request, reply));
+            // Boxed, because the task of every call would carry this future.
+            let judging = Box::pin(core.judge(&bundle, error));
+            if let Some(reply) = core.closing.run_until_cancelled(judging).await {
+                core.deliver(&bundle, reply);
             }
         });
     }
 
-    async fn send(&self, request: &Request) -> Result<Reply, etcd_client::Error> {
+    async fn send(&self, bundle: &Bundle) -> Result<BundleReply, etcd_client::Error> {
         let mut kv = self.kv.clone();
-        let response = match request.encode() {
+        let response = match bundle.encode() {
             Call::Get(key, options) => Response::Get(kv.get(key, Some(options)).await?),
             Call::Delete(key) => Response::Delete(kv.delete(key, None).await?),
             Call::Txn(txn) => Response::Txn(kv.txn(txn).await?),
         };
-        request.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
+        bundle.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
     }
 
-    /// Returns the failure for the engine, or `None` if the session closes first.
-    async fn fail(self: &Arc<Self>, request: &Request, error: CallError) -> Option<Reply> {
-        // Boxed, because the task of every request would carry this future.
-        let failure = Box::pin(self.judge(request, error));
-        self.closing.run_until_cancelled(failure).await.map(Reply::Failed)
+    fn deliver(self: &Arc<Self>, bundle: &Bundle, reply: BundleReply) {
+        match reply {
+            BundleReply::Each(replies) => {
+                self.report(|running| {
+                    for (request, reply) in bundle.requests().iter().zip(replies) {
+                        running.engine.replied(request, reply);
+                    }
+                });
+            }
+            BundleReply::Split => {
+                for request in bundle.requests() {
+                    self.launch(Bundle::of(request.clone()));
+                }
+            }
+        }
     }
 
     /// Returns what an error means, when it is time for the next request.
-    async fn judge(self: &Arc<Self>, request: &Request, error: CallError) -> Failure {
-        let name = request.name.as_str();
+    async fn judge(self: &Arc<Self>, bundle: &Bundle, error: CallError) -> BundleReply {
+        let first = &bundle.requests()[0];
         let meaning = error.verdict();
-        tracing::debug!(name, ?error, ?meaning, "a request failed");
-        let may_come_late = error.may_come_late();
+        tracing::debug!(name = first.name.as_str(), ?error, ?meaning, "a request failed");
+        if error.may_come_late() {
+            self.report(|running| {
+                for request in bundle.requests() {
+                    running.engine.doubt(request);
+                }
+            });
+        }
         let error = self.failed(error);
         let (failure, error) = match meaning {
-            Verdict::NoLease => return Failure::NoLease,
+            Verdict::NoLease => return bundle.fail(Failure::NoLease),
             Verdict::Again => (Failure::Again, error),
             Verdict::Unknown => (Failure::Unknown, error),
             Verdict::Exhausted => (Failure::Full, error),
@@ -69,20 +92,32 @@ impl Core {
                 Err(refusal) => (Failure::Never, refusal),
             },
         };
+        let reply = bundle.fail(failure);
+        if matches!(reply, BundleReply::Split) {
+            if error.has_too_many_operations() {
+                self.driver.outbox.limit.fetch_min(bundle.operations() / 2 + 1, Relaxed);
+            }
+            return reply;
+        }
+        for request in &bundle.requests()[1..] {
+            self.pass_on(request, failure, error.again());
+        }
+        self.pass_on(first, failure, error);
+        if failure != Failure::Never || matches!(first.op, Op::Leave { .. }) {
+            sleep(retry::delay(first.failures)).await;
+        }
+        reply
+    }
+
+    /// Frees the turn of a request that has failed, and keeps the error for its caller.
+    fn pass_on(self: &Arc<Self>, request: &Request, failure: Failure, error: Error) {
         let place = self.report(|RunningEngine { engine, views, .. }| {
             engine.pass_turn(request);
-            if may_come_late {
-                engine.doubt(request);
-            }
             views.get(&request.place).cloned()
         });
         if let Some(place) = place.flatten().filter(|place| place.lease.id == request.config.lease) {
             note_failure(&place, request, failure, error);
         }
-        if failure != Failure::Never || matches!(request.op, Op::Leave { .. }) {
-            sleep(retry::delay(request.failures)).await;
-        }
-        failure
     }
 }
 

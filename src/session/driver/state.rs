@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
+use super::outbox::Outbox;
 use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
@@ -14,11 +15,12 @@ use crate::name::Key;
 use crate::session::direct::handover::Question;
 use crate::session::lease::Lease;
 
-/// The mutex of the engine, and the way to wake the task that sweeps.
+/// The mutex of the engine, the way to wake the task that sweeps, and the requests that are about to be sent.
 #[derive(Default)]
 pub(crate) struct DriverShared {
     pub(crate) state: Mutex<DriverState>,
     pub(crate) wake: Notify,
+    pub(crate) outbox: Outbox,
 }
 
 #[derive(Default)]

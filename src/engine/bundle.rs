@@ -1,0 +1,134 @@
+//! Lets the requests of several queues share one transaction. That costs etcd a fraction of the single requests.
+//!
+//! 1. A bundle creates keys, or it deletes keys. So a deletion depends on no condition, and needs no space.
+//! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no order.
+//! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone. The
+//!    same happens if etcd refuses the bundle. So no request fails because of another.
+//! 4. Its transactions are not nested. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
+
+use std::sync::Arc;
+
+use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
+
+use super::messages::{EnterMode, Failure, Op, Reply, Request};
+use super::wire::{Branch, Call, Response};
+
+/// Requests that go to etcd in one call. A single request is sent as it is.
+#[derive(Debug)]
+pub(crate) struct Bundle {
+    requests: Vec<Arc<Request>>,
+}
+
+/// What etcd has done with a bundle.
+#[derive(Debug)]
+pub(crate) enum BundleReply {
+    /// In the order of the requests.
+    Each(Vec<Reply>),
+    /// Each request has to be sent alone: a condition is false, or etcd refuses something.
+    Split,
+}
+
+impl Request {
+    /// Returns how many operations the request adds to a bundle, or `None` if it is always sent alone.
+    pub(crate) fn operations(&self) -> Option<usize> {
+        match &self.op {
+            Op::Enter { mode: EnterMode::WithoutList, .. } => Some(1),
+            Op::Enter { .. } => Some(2),
+            Op::Leave { keys, fence: false } => Some(keys.len()),
+            _ => None,
+        }
+    }
+
+    fn can_share_with(&self, other: &Self) -> bool {
+        match (&self.op, &other.op) {
+            _ if self.config.lease != other.config.lease => false,
+            (Op::Enter { .. }, Op::Enter { .. }) => self.fence == other.fence,
+            (Op::Leave { fence: false, .. }, Op::Leave { fence: false, .. }) => true,
+            _ => false,
+        }
+    }
+}
+
+impl Bundle {
+    pub(crate) fn of(request: Arc<Request>) -> Self {
+        Self { requests: vec![request] }
+    }
+
+    /// Packs requests into bundles with fewer than `limit` operations. One is left for the condition on the fence.
+    pub(crate) fn pack(requests: Vec<Arc<Request>>, limit: usize) -> Vec<Self> {
+        let mut bundles: Vec<Self> = Vec::new();
+        for request in requests {
+            let newest_alike = bundles.iter_mut().rev().find(|bundle| bundle.requests[0].can_share_with(&request));
+            match newest_alike {
+                Some(bundle) if bundle.has_room(&request, limit) => bundle.requests.push(request),
+                _ => bundles.push(Self::of(request)),
+            }
+        }
+        bundles
+    }
+
+    fn has_room(&self, request: &Request, limit: usize) -> bool {
+        let has_its_queue = self.requests.iter().any(|other| other.name.prefix() == request.name.prefix());
+        !has_its_queue && request.operations().is_some_and(|more| self.operations() + more < limit)
+    }
+
+    pub(crate) fn operations(&self) -> usize {
+        self.requests.iter().filter_map(|request| request.operations()).sum()
+    }
+
+    pub(crate) fn requests(&self) -> &[Arc<Request>] {
+        &self.requests
+    }
+
+    pub(crate) fn encode(&self) -> Call {
+        if let [only] = self.requests() {
+            return only.encode();
+        }
+        let mut conditions = Vec::new();
+        let mut then = Vec::new();
+        for request in &self.requests {
+            match &request.op {
+                Op::Enter { key, value, mode } => {
+                    if conditions.is_empty() {
+                        conditions.push(request.fence_is_unchanged());
+                    }
+                    conditions.extend(request.may_enter(key, *mode));
+                    then.extend(request.list_and_put(key, value, *mode));
+                }
+                Op::Leave { keys, .. } => then.extend(keys.iter().map(|key| TxnOp::delete(key.to_vec(), None))),
+                _ => unreachable!("{request:?} is sent alone"),
+            }
+        }
+        Call::Txn(Txn::new().when(conditions).and_then(then))
+    }
+
+    /// Returns `None` if the response is incomplete.
+    pub(crate) fn decode(&self, response: &Response) -> Option<BundleReply> {
+        match (self.requests(), response) {
+            ([only], _) => Some(BundleReply::Each(vec![only.decode(response)?])),
+            (_, Response::Txn(txn)) if txn.succeeded() => self.share_out(txn).map(BundleReply::Each),
+            (_, Response::Txn(_)) => Some(BundleReply::Split),
+            (_, Response::Get(_) | Response::Delete(_)) => None,
+        }
+    }
+
+    /// Returns what a failure of the call means for the requests.
+    pub(crate) fn fail(&self, failure: Failure) -> BundleReply {
+        if failure == Failure::Never && self.requests.len() > 1 {
+            return BundleReply::Split;
+        }
+        BundleReply::Each(self.requests.iter().map(|_| Reply::Failed(failure)).collect())
+    }
+
+    fn share_out(&self, txn: &TxnResponse) -> Option<Vec<Reply>> {
+        let at = txn.header()?.revision();
+        let all = txn.op_responses();
+        let mut rest: &[TxnOpResponse] = &all;
+        let mut replies = Vec::with_capacity(self.requests.len());
+        for request in &self.requests {
+            let own = rest.split_off(..request.operations()?)?;
+            replies.push(request.decode_txn(at, Branch::Then, own)?);
+        }
+        Some(replies)
+    }
+}

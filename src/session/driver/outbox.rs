@@ -1,0 +1,55 @@
+//! Collects the requests that a busy session makes at the same moment, so that they can share a transaction.
+//!
+//! No request waits for an answer or for a timer. If the session has no call on its way, a request goes at once. Otherwise
+//! it lets the tasks run that are ready: one reply often wakes many of them, and each makes its next request.
+
+use std::mem::take;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use tokio::task::yield_now;
+
+use crate::engine::bundle::Bundle;
+use crate::engine::messages::{Limits, Request};
+use crate::session::core::Core;
+use crate::sync::lock;
+
+pub(crate) struct Outbox {
+    /// While there are some, a task is about to send them.
+    collected: Mutex<Vec<Arc<Request>>>,
+    /// How many calls are on their way.
+    pub(super) calls: AtomicUsize,
+    /// A bundle has fewer operations. etcd may allow fewer than usual.
+    pub(super) limit: AtomicUsize,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self { collected: Mutex::default(), calls: AtomicUsize::new(0), limit: Limits::USUAL.batch.into() }
+    }
+}
+
+impl Core {
+    pub(super) fn post(self: &Arc<Self>, request: Arc<Request>) {
+        let outbox = &self.driver.outbox;
+        if request.operations().is_none() || outbox.calls.load(Relaxed) == 0 {
+            return self.launch(Bundle::of(request));
+        }
+        let mut collected = lock(&outbox.collected);
+        collected.push(request);
+        let is_first = collected.len() == 1;
+        drop(collected);
+        if is_first {
+            self.spawn(self.clone().send_collected());
+        }
+    }
+
+    async fn send_collected(self: Arc<Self>) {
+        yield_now().await;
+        let outbox = &self.driver.outbox;
+        let requests = take(&mut *lock(&outbox.collected));
+        for bundle in Bundle::pack(requests, outbox.limit.load(Relaxed)) {
+            self.launch(bundle);
+        }
+    }
+}
