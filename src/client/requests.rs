@@ -83,12 +83,12 @@ impl Requests {
         let call = timeout(self.call_limit, Box::pin(call));
         let budget = self.budget.clone();
         async move {
-            let begun = Instant::now();
+            let sent = Instant::now();
             let outcome = match call.await {
                 Ok(reply) => reply.map_err(CallError::Etcd),
                 Err(_) => Err(CallError::TimedOut),
             };
-            budget.count(&outcome, begun.elapsed());
+            budget.count(sent, &outcome);
             outcome
         }
     }
@@ -185,12 +185,19 @@ impl Requests {
     pub(crate) async fn revoke(&self, lease: i64) -> Result<()> {
         let mut delays = retry::delays();
         loop {
-            match self.call(self.client.lease_client().revoke(lease)).await {
-                Err(error) if error.verdict() != Verdict::NoLease => self.recover(error).await?,
-                _ => return Ok(()),
+            match self.revoke_once(lease).await {
+                Ok(()) => return Ok(()),
+                Err(error) => self.recover(error).await?,
             };
             // Like every deletion, it does not wait for the budget.
             sleep(delays.next()).await;
+        }
+    }
+
+    pub(crate) async fn revoke_once(&self, lease: i64) -> Result<(), CallError> {
+        match self.call(self.client.lease_client().revoke(lease)).await {
+            Err(error) if error.verdict() != Verdict::NoLease => Err(error),
+            _ => Ok(()),
         }
     }
 

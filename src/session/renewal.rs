@@ -67,7 +67,7 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
         tracing::warn!(lease = lease.id, %loss, "the session lost its lease and asks for a new one");
         if loss == Loss::Expired {
             // If etcd is overloaded, thousands of sessions come back at this moment.
-            core.budget.lower();
+            core.budget.count_renewal(lease.ttl);
         }
         let last = lease.id;
         core.phase.send_replace(Phase::Between { last, refusal: None });

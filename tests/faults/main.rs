@@ -11,6 +11,7 @@ mod jeopardy;
 mod limits;
 mod loss;
 mod outage;
+mod overload;
 mod rewinds;
 mod rewound;
 mod slow;

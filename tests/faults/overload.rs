@@ -1,0 +1,82 @@
+//! While etcd is slow, a session does not add to its load with copies and repeats.
+
+use std::time::Duration;
+
+use crate::common::proxy::Mode;
+use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
+use futures_util::future::try_join_all;
+use tenure::Session;
+use tenure::etcd_client::Client;
+use tenure::testing::FakeEtcd;
+use tokio::time::{Instant, sleep};
+
+/// Long enough for two copies of a read.
+const SLOW: Duration = Duration::from_millis(1_600);
+
+async fn handled(world: &World, method: &str) -> f64 {
+    world.metric("grpc_server_handled_total", &format!(r#"grpc_method="{method}""#)).await
+}
+
+#[tokio::test]
+async fn slow_answers_bring_ten_copies_and_then_none() -> TestResult {
+    on_etcd(async |world: &World| {
+        let detour = world.detour()?;
+        let mutex = detour.session().await?.mutex("name");
+        let mut before = world.settled_requests(1.0).await;
+        detour.link.set(Mode::LateAnswers(SLOW));
+        for copies in [10, 0] {
+            try_join_all((0..50).map(|_| mutex.queue())).await?;
+            let after = world.requests().await;
+            assert_eq!(after.since(before).reads, 50 + copies);
+            before = after;
+        }
+        detour.link.set(Mode::Pass);
+        Ok(())
+    })
+    .await
+}
+
+/// Each attempt that fails revokes the lease that it may have got.
+#[tokio::test]
+async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestResult {
+    on_etcd(async |world: &World| {
+        let detour = world.detour()?;
+        // Without pings, which would end the connection.
+        let client = Client::connect([&detour.endpoint], None).await?;
+        let session = Session::builder(client).ttl(Duration::from_secs(2)).open().await?;
+        let lease = session.lease_id();
+        let before = handled(world, "LeaseGrant").await;
+        detour.link.set(Mode::FreezeAnswers);
+        until("it has tried several times", async || handled(world, "LeaseRevoke").await >= 4.0).await;
+        let grants = handled(world, "LeaseGrant").await - before;
+        assert!(grants <= handled(world, "LeaseRevoke").await + 1.0, "{grants} requests for a lease");
+
+        detour.link.set(Mode::Pass);
+        until("it has a new lease", async || session.lease_id() != lease).await;
+        soon("it holds", session.mutex("name").lock()).await?.unlock().await?;
+        Ok(())
+    })
+    .await
+}
+
+/// The budget is used up by then, and time would earn one repeat in twenty seconds.
+#[tokio::test(start_paused = true)]
+async fn all_waiters_go_on_soon_after_a_long_silence() -> TestResult {
+    for ttl in [Duration::from_secs(10), 10 * LONG] {
+        for silence in [20, 60, 63, 67, 71].map(Duration::from_secs) {
+            let etcd = FakeEtcd::new();
+            let session = etcd.session(ttl).await?;
+            etcd.freeze();
+            let locks = try_join_all((0..200).map(async |n| session.mutex(format!("name/{n}")).lock().await));
+            let outage = async {
+                sleep(silence).await;
+                etcd.resume();
+                Instant::now()
+            };
+            let (guards, resumed) = tokio::join!(locks, outage);
+            guards?;
+            assert!(resumed.elapsed() < Duration::from_secs(3), "{ttl:?} {silence:?}: {:?}", resumed.elapsed());
+        }
+    }
+    Ok(())
+}
