@@ -5,10 +5,12 @@ use std::future::Future;
 use std::mem::take;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::clock::Deadline;
+use crate::engine::messages::Limits;
 use crate::error::{Error, Loss, Result, code};
 use crate::guard::runner::{Runner, while_held};
 use crate::guard::{Guard, Lost, any, fenced};
@@ -48,6 +50,9 @@ pub struct MultiGuard {
     guards: Vec<Guard>,
 }
 
+/// How many locks a call tries at the same time. The session sends no more requests at once.
+const TOGETHER: usize = Limits::USUAL.turns;
+
 /// How long to wait for all of them.
 #[derive(Clone, Copy)]
 enum WaitForAll {
@@ -60,9 +65,12 @@ impl Session {
     /// Locks the mutexes with all these names. The order of the names does not matter, and a name that occurs twice is
     /// locked once.
     ///
-    /// Everybody locks them one after the other, in the order of their names. So there is no deadlock between callers
+    /// Everybody waits for them one after the other, in the order of their names. So there is no deadlock between callers
     /// that lock in this way only. While you wait for one lock, you hold those before it. If one of these is lost, all
     /// are released, and the call starts again.
+    ///
+    /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it tries all others at once. If
+    /// one of them is taken, it releases the later ones before it waits. Others find these locked for that moment.
     ///
     /// # Errors
     ///
@@ -90,7 +98,7 @@ impl Session {
     /// Locks the mutexes with all these names if all are free. Otherwise returns `None`.
     ///
     /// Until `None` is returned, some of them can be locked for a moment. Others that try meanwhile, or a moment later,
-    /// find them locked.
+    /// find them locked. So two calls that have several names in common, but not the first one, can both return `None`.
     ///
     /// # Errors
     ///
@@ -112,8 +120,8 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error. Each lock takes one
-    /// request: if nobody was in the way, and the limit is too short for all these requests, you get [`Error::Etcd`].
+    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error. If nobody was in the
+    /// way, and the limit is too short for the requests of so many locks, you get [`Error::Etcd`].
     ///
     /// # Cancel safety
     ///
@@ -214,12 +222,23 @@ impl Session {
     }
 }
 
-/// Locks one after the other. Until it has them all, their guards are in `guards`.
+/// Locks them in their order. Until it has them all, their guards are in `guards`.
 async fn gather(mutexes: &[Mutex], wait: WaitForAll, guards: &mut Vec<Guard>) -> Result<Option<MultiGuard>> {
+    // The tries begin when the first lock is held. So of two calls with the same names, only one tries the others.
+    let tries: Vec<_> = mutexes[1..].iter().map(|mutex| Box::pin(mutex.try_lock())).collect();
+    let mut tries = Some(stream::iter(tries).buffered(TOGETHER));
     for mutex in mutexes {
         // The end of a hold is known before its reason.
         let ended = any(guards.iter().map(|guard: &Guard| Box::pin(guard.ended())).collect());
         let lock = async {
+            if let Some(coming) = tries.as_mut().filter(|_| !guards.is_empty()) {
+                let tried = coming.next().await.expect("each further mutex has a try");
+                if matches!(tried, Ok(Some(_))) || matches!(wait, WaitForAll::Not) {
+                    return tried;
+                }
+                // This releases the later locks. To hold one of them while waiting could be a deadlock.
+                tries = None;
+            }
             match wait {
                 WaitForAll::Patiently => mutex.lock().await.map(Some),
                 WaitForAll::Not => mutex.try_lock().await,
