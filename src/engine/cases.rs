@@ -296,7 +296,7 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
 /// A rewind brings the old fence back, so a late request creates its key. A new place must not hide that key.
 #[test]
 fn a_late_key_proves_a_rewind() {
-    let mut world = World::new(Plan { nested: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
+    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
     play(&mut world, &[Save, Acquire(0, Wait), Hurry(0), Advance(1), Advance(1), Release(0, AtOnce)]);
     play(&mut world, &[Advance(1), Advance(1), Acquire(1, Wait), RestoreAhead, Advance(0), MoveFence(0)]);
     play(&mut world, &[Mend(0); 3]);
@@ -390,4 +390,24 @@ fn a_deletion_needs_no_credit() {
     play(&mut world, &[Spend(0), Acquire(0, Wait), Advance(0), Delay(0), Release(0, AtOnce)]);
     play(&mut world, &[Fail(0, Failure::Unknown), Advance(0)]);
     assert_eq!(keys(&world), 0);
+}
+
+#[test]
+fn three_names_are_locked_in_one_revision_and_released_in_the_next() {
+    let mut world = World::new(Plan { elsewhere: 3, ..Plan::calm(&[Rule::MUTEX; 4], 1) });
+    let before = world.etcd.store.revision;
+    play(&mut world, &[Acquire(0, Wait), Acquire(1, Try), Acquire(2, Wait), Share(0, None)]);
+    world.calm_down();
+    assert!((0..3).all(|t| world.holds(t)));
+    play(&mut world, &[Release(0, AtOnce), Release(1, AtOnce), Release(2, AtOnce), Share(0, None)]);
+    world.calm_down();
+    assert_eq!(world.etcd.store.revision, before + 2);
+}
+
+/// With the condition on the newer fence, the bundle would let a late request create its key.
+#[test]
+fn requests_with_different_fences_share_no_transaction() {
+    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
+    play(&mut world, &[Acquire(0, Wait), MoveFence(0), Acquire(1, Wait), Advance(1), Advance(1)]);
+    assert!(world.apply(Share(0, None)).is_none());
 }

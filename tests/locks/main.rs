@@ -12,6 +12,7 @@ mod fencing;
 mod hanging;
 mod job_status;
 mod long_queues;
+mod many_names;
 mod multi;
 mod named;
 mod names;

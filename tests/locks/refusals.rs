@@ -144,7 +144,7 @@ async fn client_as(world: &World, user: &str, password: &str) -> Result<Client, 
     Client::connect(world.etcd.endpoints(), Some(options)).await
 }
 
-async fn session_as(world: &World, user: &str) -> TestResult<Session> {
+pub(super) async fn session_as(world: &World, user: &str) -> TestResult<Session> {
     Ok(Session::builder(client_as(world, user, user).await?).ttl(LONG).open().await?)
 }
 

@@ -1,18 +1,27 @@
 //! Calls of the model of etcd, in the messages that would go over the wire.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::proto::{PbLeaseGrantRequest, PbTxnOpRequest};
 use etcd_client::{DeleteResponse, GetResponse, TxnOp, TxnResponse};
 
+use crate::engine::bundle::{Bundle, BundleReply};
 use crate::engine::messages::{Failure, Reply, Request};
 use crate::engine::wire::{Call, Response};
 use crate::name::Revision;
 use crate::testing::fake::model::Model;
 use crate::testing::fake::store::KeyRange;
 
-pub(super) fn perform(etcd: &mut Model, request: &Request) -> Reply {
-    let op = match request.encode() {
+pub(super) fn perform(etcd: &mut Model, request: &Arc<Request>) -> Reply {
+    match perform_bundle(etcd, &Bundle::of(request.clone())) {
+        BundleReply::Each(mut replies) => replies.remove(0),
+        BundleReply::Split => panic!("a single request is split"),
+    }
+}
+
+pub(super) fn perform_bundle(etcd: &mut Model, bundle: &Bundle) -> BundleReply {
+    let op = match bundle.encode() {
         Call::Get(key, options) => TxnOp::get(key, Some(options)),
         Call::Delete(key) => TxnOp::delete(key, None),
         Call::Txn(txn) => TxnOp::txn(txn),
@@ -24,9 +33,9 @@ pub(super) fn perform(etcd: &mut Model, request: &Request) -> Reply {
         PbTxnOpRequest::RequestPut(_) => unreachable!("no call is a put"),
     };
     match response {
-        Ok(response) => request.decode(&response).expect("the response is complete"),
-        Err(status) if status.message().contains("lease not found") => Reply::Failed(Failure::NoLease),
-        Err(status) => panic!("etcd refuses {request:?}: {status}"),
+        Ok(response) => bundle.decode(&response).expect("the response is complete"),
+        Err(status) if status.message().contains("lease not found") => bundle.fail(Failure::NoLease),
+        Err(status) => panic!("etcd refuses {bundle:?}: {status}"),
     }
 }
 

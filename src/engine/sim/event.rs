@@ -28,6 +28,8 @@ pub(in crate::engine) enum Event {
 
     // By the number of a session.
     Sweep(usize),
+    /// Some of its requests reach etcd in one transaction, which may be refused.
+    Share(usize, Option<Failure>),
     /// Other requests use up its budget.
     Spend(usize),
     /// Time fills it.
@@ -73,6 +75,7 @@ impl World {
             }
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
             Event::Sweep(s) => self.report(s, Engine::sweep),
+            Event::Share(s, refusal) => self.share(s, refusal)?,
             Event::Spend(s) => self.sessions[s].credit = Credit::default(),
             Event::Earn(s) => self.sessions[s].credit = Credit::FULL,
             Event::Watch(s, w, lag) => self.sessions[s].stream.can_advance(w).then(|| self.watch(s, w, lag))?,

@@ -15,8 +15,8 @@ pub(in crate::engine) struct Plan {
     pub(in crate::engine) go_clients: usize,
     /// Of four calls, so many are tries.
     pub(in crate::engine) tries: u8,
-    /// The last so many tasks use a name below that of the others.
-    pub(in crate::engine) nested: usize,
+    /// The last so many tasks use other names: two of them a name below the usual one, the rest one beside it.
+    pub(in crate::engine) elsewhere: usize,
     pub(in crate::engine) limits: Limits,
     pub(in crate::engine) is_direct: bool,
     /// As etcd 3.7 does in lists without values.
@@ -93,7 +93,7 @@ impl Plan {
             rounds: 2,
             go_clients: 0,
             tries: 0,
-            nested: 0,
+            elsewhere: 0,
             limits: Limits::USUAL,
             is_direct: false,
             hides_leases: false,
@@ -111,7 +111,7 @@ impl Plan {
             rounds: rng.u8(1..=3),
             go_clients: rng.usize(..4).saturating_sub(1),
             tries: [0, 0, 1, 3][rng.usize(..4)],
-            nested: if rng.u8(..5) == 0 { 2 } else { 0 },
+            elsewhere: [0, 0, 0, 0, 2, 4][rng.usize(..6)],
             limits: if rng.bool() {
                 Limits::USUAL
             } else {

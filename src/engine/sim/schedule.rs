@@ -57,7 +57,7 @@ impl World {
             Event::Release(..) | Event::Go(_) => paces[2],
             Event::Acquire(..) | Event::Receipt(_) => paces[3].max(4),
             Event::Mend(_) | Event::Renew(_) => paces[4],
-            Event::MakeSpace => 12,
+            Event::MakeSpace | Event::Share(..) => 12,
             _ => paces[5].min(3),
         };
         let mut events = Vec::new();
@@ -100,6 +100,8 @@ impl World {
         events.extend((0..self.go.len()).filter(is_active).map(Event::Go));
         events.extend(rng.choice(0..self.odd.len()).map(Event::DeleteOdd));
         events.extend((0..self.sessions.len()).filter(|s| self.sessions[*s].stream.lingers).map(Event::Tidy));
+        let can_share = |s: &usize| self.unperformed(*s).nth(1).is_some();
+        events.extend((0..self.sessions.len()).filter(can_share).map(|s| Event::Share(s, None)));
         // A receipt may never come.
         events.extend((0..self.sessions.len()).filter(|s| self.answered_question(*s).is_some()).map(Event::Receipt));
     }
@@ -142,7 +144,7 @@ impl World {
             Fault::Cancel => &[Release(t, HandOver::AtOnce)],
             Fault::Deadline => &[Deadline(s)],
             Fault::Refusal if rng.u8(..8) == 0 => &[Deny(s), Fail(p, Failure::Never)],
-            Fault::Refusal => &[MoveFence(s), Fill, Fail(p, Failure::Full)],
+            Fault::Refusal => &[MoveFence(s), Fill, Fail(p, Failure::Full), Share(s, Some(Failure::Never))],
             Fault::Oddity => &[PutOdd(s, rng.u8(..9))],
             Fault::Operator => &[DeleteKey(t), DeleteKey(t), Resign(t), DeleteFence(s), Revoke(s)],
             Fault::Rewind => &[Save, Save, Save, Restore, Restore, RestoreAhead, Wipe],

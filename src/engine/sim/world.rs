@@ -106,9 +106,13 @@ pub(in crate::engine) struct Packet {
 
 impl World {
     pub(in crate::engine) fn new(plan: Plan) -> Self {
-        let names = ["q", "q/2"].map(|name| Arc::new(Name::new("", name).expect("it is a name")));
+        let names = ["q", "q/2", "r"].map(|name| Arc::new(Name::new("", name).expect("it is a name")));
         let tasks = plan.tasks.iter().enumerate().map(|(t, &rule)| {
-            let name = names[usize::from(t + plan.nested >= plan.tasks.len())].clone();
+            let name = match plan.tasks.len() - t {
+                from_the_end if from_the_end > plan.elsewhere => names[0].clone(),
+                ..=2 => names[1].clone(),
+                _ => names[2].clone(),
+            };
             let value = if rule.hands_over() { Value::new("", rule).to_bytes().into() } else { (*b"here").into() };
             let wish = Wish { name, rule, mode: WaitMode::Wait, value };
             Task { session: t % plan.sessions, wish, rounds: plan.rounds, place: None }

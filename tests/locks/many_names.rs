@@ -1,0 +1,174 @@
+//! A session that locks many names at once sends few transactions. No request waits for another, or fails because of it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::refusals::{enable_auth, session_as};
+use crate::common::{LONG, TestResult, World, disable_auth, equals, on, on_etcd, soon};
+use futures_util::future::{join_all, try_join_all};
+use tenure::testing::{Etcd, FakeEtcd};
+use tenure::{Error, Guard, Session};
+use tokio::time::{Instant, sleep};
+
+const ROUND_TRIP: Duration = Duration::from_millis(60);
+
+fn names(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|n| format!("ours/{n:03}"))
+}
+
+async fn lock_each(session: &Session, names: impl Iterator<Item = String>) -> Vec<tenure::Result<Guard>> {
+    soon("all are answered", join_all(names.map(async |name| session.mutex(name).lock().await))).await
+}
+
+async fn unlock_each(guards: Vec<tenure::Result<Guard>>) -> TestResult {
+    let guards: Vec<Guard> = guards.into_iter().collect::<Result<_, _>>()?;
+    try_join_all(guards.iter().map(Guard::verify)).await?;
+    try_join_all(guards.into_iter().map(Guard::unlock)).await?;
+    Ok(())
+}
+
+/// Returns a session whose calls take one `ROUND_TRIP` of the paused clock.
+async fn far_session(etcd: &FakeEtcd) -> tenure::Result<Session> {
+    let session = etcd.session(LONG).await?;
+    etcd.latency(ROUND_TRIP / 2);
+    Ok(session)
+}
+
+#[tokio::test]
+async fn hundreds_of_locks_and_releases_take_a_few_requests() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let before = world.settled_requests(1.0).await;
+        let guards: Vec<Guard> = lock_each(&session, names(256)).await.into_iter().collect::<Result<_, _>>()?;
+        assert_eq!(world.keys("ours/").await.len(), 256);
+        try_join_all(guards.into_iter().map(Guard::unlock)).await?;
+        assert!(world.keys("ours/").await.is_empty());
+        let sent = world.requests().await.since(before);
+        assert!(sent.txns + sent.writes <= 64, "{sent:?} instead of 512");
+        Ok(())
+    })
+    .await
+}
+
+/// Keys of one transaction have the same create revision, and so no order.
+#[tokio::test]
+async fn two_keys_of_one_name_never_get_the_same_token() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let twice = names(20).flat_map(|name| [name.clone(), name]);
+        let guards = try_join_all(twice.map(async |name| session.rwlock(name).read().await)).await?;
+        let tokens: BTreeSet<_> = guards.iter().map(|guard| (guard.name(), guard.token())).collect();
+        assert_eq!(tokens.len(), 40);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_name_that_is_taken_fails_no_other_try() -> TestResult {
+    on_etcd(async |world: &World| {
+        let _taken = world.session().await?.mutex("ours/010").lock().await?;
+        let session = world.session().await?;
+        let tried = try_join_all(names(20).map(async |name| session.mutex(name).try_lock().await)).await?;
+        let failed: Vec<_> = (0..20).filter(|n| tried[*n].is_none()).collect();
+        assert_eq!(failed, [10]);
+        assert_eq!(world.keys("ours/010/").await.len(), 1);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_name_without_permission_is_refused_and_fails_no_other() -> TestResult {
+    on_etcd(async |world: &World| {
+        enable_auth(world).await?;
+        let session = session_as(world, "user").await?;
+        let mut guards = lock_each(&session, names(20).chain(["theirs".to_owned()])).await;
+        let refused = guards.pop();
+        assert!(matches!(refused, Some(Err(Error::Etcd { code: 7, .. }))), "{refused:?}");
+        unlock_each(guards).await?;
+        session.close().await?;
+        disable_auth(world).await
+    })
+    .await
+}
+
+/// Each of the others fits into a request, but no two of them do.
+#[tokio::test]
+async fn a_proposal_that_is_too_large_fails_no_other() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let proposals = names(4).zip([10, 1_000_000, 1_600_000, 1_000_000]);
+        let campaigns = proposals.map(async |(name, size)| session.election(name).campaign(vec![b'x'; size]).await);
+        let terms = soon("all are answered", join_all(campaigns)).await;
+        assert_eq!(terms.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false, true]);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_session_learns_how_many_operations_etcd_allows() -> TestResult {
+    on(Etcd::start_with(&["--max-txn-ops=16"]), async |world: &World| {
+        let refused = async || world.metric("grpc_server_handled_total", r#"grpc_code="InvalidArgument""#).await;
+        let session = world.session().await?;
+        for _ in 0..4 {
+            unlock_each(lock_each(&session, names(60)).await).await?;
+        }
+        let before = refused().await;
+        assert!(before > 0.0);
+        unlock_each(lock_each(&session, names(60)).await).await?;
+        assert_eq!(refused().await, before);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_request_waits_for_the_answer_to_another() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = far_session(&etcd).await?;
+    let locks = names(50).zip(0..).map(async |(name, start)| {
+        sleep(Duration::from_millis(start)).await;
+        let asked = Instant::now();
+        session.mutex(name).lock().await.map(|_guard| asked.elapsed())
+    });
+    assert_eq!(try_join_all(locks).await?, [ROUND_TRIP; 50]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn free_names_are_all_locked_in_two_round_trips() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = far_session(&etcd).await?;
+    for count in [2, 16, 65] {
+        for call in ["lock_all", "try_lock_all", "try_lock_all_for"] {
+            let asked = Instant::now();
+            let guards = match call {
+                "lock_all" => Some(session.lock_all(names(count)).await?),
+                "try_lock_all" => session.try_lock_all(names(count)).await?,
+                _ => session.try_lock_all_for(names(count), LONG).await?,
+            };
+            assert_eq!(asked.elapsed(), 2 * ROUND_TRIP, "{call} of {count}");
+            guards.expect("they are free").unlock().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Older replicas lock one name after the other. If the call kept a later name, each could wait for the other.
+#[tokio::test]
+async fn a_call_that_waits_for_one_name_holds_only_those_before_it() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (older, newer) = (world.session().await?, world.session().await?);
+        let taken = older.mutex("ours/002").lock().await?;
+        let waiting = tokio::spawn(async move { newer.lock_all(names(6)).await });
+        let queues = async || world.keys("ours/").await.iter().map(|key| key[5..8].to_owned()).collect::<Vec<_>>();
+        equals("the queues with a key", ["000", "001", "002", "002"].map(String::from).to_vec(), queues).await;
+        let later = soon("the later name is free", older.mutex("ours/004").lock()).await?;
+        drop((taken, later));
+        assert_eq!(soon("it holds all", waiting).await??.guards().len(), 6);
+        Ok(())
+    })
+    .await
+}
