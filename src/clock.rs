@@ -104,7 +104,9 @@ pub(crate) fn nap(duration: Duration) -> Sleep {
         // Timers keep pace with this clock.
         return sleep(duration);
     }
-    sleep(duration.min(TICK))
+    // All naps end at the same ticks. So a task with several of them wakes once.
+    let since_tick = Duration::from_nanos(Moment::now().as_nanos() % TICK.as_nanos() as u64);
+    sleep(duration.min(TICK - since_tick))
 }
 
 /// The time of the runtime in whose context this is called, if its clock is paused or has been. Such a clock does not
