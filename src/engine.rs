@@ -52,7 +52,8 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///      [`pass_turn`](Self::pass_turn) before;
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
 ///    - time: [`sweep`](Self::sweep), at a fixed interval while the engine [needs it](Self::needs_sweep).
-/// 2. It calls [`settle`](Self::settle), which draws the conclusions.
+/// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is credit for what is
+///    [unpaid](Self::unpaid).
 /// 3. It does what `settle` returns, in that order.
 pub(crate) struct Engine {
     context: Context,
@@ -168,8 +169,12 @@ impl Engine {
     }
 
     pub(crate) fn needs_sweep(&self) -> bool {
-        // Time brings credit, too.
-        !self.unswept.is_empty() || !self.context.unpaid.is_empty()
+        !self.unswept.is_empty()
+    }
+
+    /// Returns what waits for credit. The owner [settles](Self::settle) when the credit covers it.
+    pub(crate) fn unpaid(&self) -> Option<Extra> {
+        self.context.unpaid.cheapest()
     }
 
     /// Watches the keys that are not young any more, repeats slow reads, and forgets the queues without places.

@@ -114,9 +114,19 @@ impl Budget {
         };
         let _first = line.lock().await;
         loop {
-            let earned = self.earned.notified();
+            self.covers(extra).await;
             let is_paid = self.with_credit(|credit| credit.pay(extra));
             if is_paid {
+                return;
+            }
+        }
+    }
+
+    /// Completes when there is credit for a request. Cancel safe.
+    pub(crate) async fn covers(&self, extra: Extra) {
+        loop {
+            let earned = self.earned.notified();
+            if self.with_credit(|credit| credit.covers(extra)) {
                 return;
             }
             let Balance { begun, period, .. } = *lock(&self.balance);

@@ -3,7 +3,7 @@
 
 use super::messages::HandOver::{AfterDeletion, AtOnce};
 use super::messages::WaitMode::{Try, TryAfterList, Wait};
-use super::messages::{Failure, Limits, Notice, Op};
+use super::messages::{Failure, Limits, Notice, Op, Selection};
 use super::rule::Rule;
 use super::sim::event::Event::{self, *};
 use super::sim::plan::Plan;
@@ -87,7 +87,7 @@ fn keys_that_were_handed_over_do_not_use_up_a_list() {
         play(&mut world, &[Release(t, AtOnce)]);
     }
     play(&mut world, &[Break(0), Mend(0)]);
-    let list = world.packets.iter().position(|packet| matches!(packet.request.op, Op::List { .. })).unwrap();
+    let list = world.packets.iter().position(|packet| matches!(packet.request.op, Op::List(_))).unwrap();
     play(&mut world, &[Advance(list), Advance(list), Release(7, AtOnce)]);
     assert!(world.holds(8));
 }
@@ -171,11 +171,10 @@ fn a_read_that_hangs_is_sent_again() {
 }
 
 #[test]
-fn a_waiter_far_back_lists_a_part_after_a_break_and_sends_no_copy() {
+fn a_waiter_far_back_lists_a_part_after_a_break() {
     let mut world = queued(long(&[Rule::MUTEX; 5]));
     play(&mut world, &[Break(4), Mend(4)]);
-    play(&mut world, &[Sweep(4); 50]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart { .. }]));
+    assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
 }
 
 /// The lost answer had the length of the queue. The line still has the key of the former holder.
@@ -185,11 +184,9 @@ fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
     play(&mut world, &[Release(1, AtOnce), Tidy(1), Release(0, AtOnce)]);
     world.calm_down();
     play(&mut world, &[Acquire(1, Wait), Advance(0), Delay(0), Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart { digits: 2, .. }]));
+    assert!(matches!(sent(&world)[..], [Op::ListPart(_, 2)]));
     play(&mut world, &[Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart { digits: 1, .. }]));
-    play(&mut world, &[Sweep(1); 50]);
-    assert_eq!(sent(&world).len(), 2, "a member may hang, so there is one copy");
+    assert!(matches!(sent(&world)[..], [Op::ListPart(_, 1)]));
     world.calm_down();
     assert!(world.holds(1));
 }
@@ -197,10 +194,10 @@ fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
 /// etcd's `--max-txn-ops` may be lower than usual.
 #[test]
 fn a_probe_that_is_refused_is_split() {
-    let mut world = queued(long(&[Rule::MUTEX; 8]));
-    play(&mut world, &[Release(5, AtOnce), Advance(0), Advance(0)]);
+    let mut world = queued(long(&[Rule::MUTEX; 12]));
+    play(&mut world, &[Release(9, AtOnce), Advance(0), Advance(0)]);
     for watch in 0..2 {
-        world.apply(Watch(7, watch, 0));
+        world.apply(Watch(11, watch, 0));
     }
     assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 5));
     play(&mut world, &[Fail(0, Failure::Never)]);
@@ -367,7 +364,7 @@ fn copies_and_repeats_wait_for_credit() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
     play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Sweep(0)]);
     assert_eq!(sent(&world).len(), 1);
-    play(&mut world, &[Earn(0), Sweep(0)]);
+    play(&mut world, &[Earn(0)]);
     assert_eq!(sent(&world).len(), 3);
 }
 
@@ -379,7 +376,7 @@ fn a_read_is_neither_copied_nor_repeated_without_credit() {
     assert_eq!(sent(&world).len(), 1);
     play(&mut world, &[Fail(0, Failure::Unknown), Sweep(1)]);
     assert_eq!(sent(&world).len(), 0);
-    play(&mut world, &[Earn(1), Sweep(1)]);
+    play(&mut world, &[Earn(1)]);
     assert_eq!(sent(&world).len(), 1);
 }
 
@@ -410,4 +407,20 @@ fn requests_with_different_fences_share_no_transaction() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
     play(&mut world, &[Acquire(0, Wait), MoveFence(0), Acquire(1, Wait), Advance(1), Advance(1)]);
     assert!(world.apply(Share(0, None)).is_none());
+}
+
+/// By then, thousands may have come.
+#[test]
+fn a_waiter_that_arrives_reads_no_key_that_came_after_it() {
+    for list in [2, 48] {
+        let plan = Plan { limits: Limits { list, ..Limits::USUAL }, ..Plan::calm(&[Rule::MUTEX; 5], 5) };
+        let mut world = World::new(plan);
+        for t in 0..5 {
+            play(&mut world, &[Acquire(t, Wait), Advance(t)]);
+        }
+        while world.apply(Advance(0)).is_some() || (0..15).any(|n| world.apply(Watch(n / 3, n % 3, 0)).is_some()) {
+            let lists_present = |op: &&Op| matches!(op, Op::List(Selection { as_of: None, .. }));
+            assert!(!sent(&world).iter().any(lists_present), "{:?}", sent(&world));
+        }
+    }
 }

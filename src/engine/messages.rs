@@ -192,23 +192,46 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     /// Creates the key if it does not exist and the fence is unchanged.
-    Enter { key: Key, value: Arc<[u8]>, mode: EnterMode },
+    Enter {
+        key: Key,
+        value: Arc<[u8]>,
+        mode: EnterMode,
+    },
     /// Lists before a try, in key order.
-    Peek { limit: usize },
+    Peek {
+        limit: usize,
+    },
     /// Writes the fence key, which somebody has deleted.
     Fence,
     /// Lists the whole queue, to find out which kind of lock came first.
     CheckKind,
-    /// Lists the newest keys that were created up to `until`. Without values, etcd 3.7 reads only its index.
-    List { until: Revision, limit: usize, values: bool },
+    List(Selection),
     /// The same for the keys whose names begin with so many digits of the session's lease.
-    ListPart { digits: usize, until: Revision, limit: usize, values: bool },
+    ListPart(Selection, usize),
     /// Reads these keys, all at one revision.
     Probe(Vec<Key>),
     /// Lists the session's own keys in a lane.
     ListOwn(Lane),
     /// Deletes keys, and rewrites the fence if asked to.
-    Leave { keys: Vec<Key>, fence: bool },
+    Leave {
+        keys: Vec<Key>,
+        fence: bool,
+    },
+}
+
+/// The newest keys that were created up to `until`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Selection {
+    pub(crate) until: Revision,
+    pub(crate) limit: usize,
+    /// Without values, etcd 3.7 reads only its index.
+    pub(crate) values: bool,
+    /// Lists the queue as it was at this revision, and not as it is.
+    pub(crate) as_of: Option<Revision>,
+}
+
+impl Selection {
+    pub(crate) const EVERYONE: Self = Self { until: Revision::MAX, limit: ALL, values: true, as_of: None };
 }
 
 /// How a place enters.

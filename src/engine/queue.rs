@@ -26,9 +26,6 @@ use crate::name::{Key, KeyNumbers, Name, Revision};
 /// How often a try is repeated if the queue changes meanwhile.
 const TRIES: u8 = 3;
 
-/// A read without an answer is sent again after so many [sweeps](super::messages::SWEEP): after 0.3, 0.6, 1.2 and 2.4 s.
-const SWEEPS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
-
 /// What all queues of an engine share.
 pub(super) struct Context {
     pub(super) config: Arc<EngineConfig>,
@@ -127,6 +124,9 @@ struct Facts {
     length: usize,
     /// An answer that would have told the length was lost, perhaps because the queue is long. So it counts as long.
     length_is_doubted: bool,
+    /// This place was the session's only one when it was taken, and no deletion or receipt has come since. So a list of the
+    /// past brings back no key that is known to be gone.
+    arriving: Option<PlaceId>,
     /// An exclusive place has held, and the queue was long whenever a place entered since. So it has kept its kind.
     is_familiar: bool,
     /// All keys that the line lacks were gone at this revision. So the room that the line shows existed by then.
@@ -178,8 +178,6 @@ struct PendingRead {
     request: RequestId,
     /// How many sweeps have passed since it was sent.
     sweeps: u32,
-    /// It is sent again after so many sweeps.
-    copy_after: &'static [u32],
 }
 
 /// The keys whose names begin with so many digits of the session's lease, as they were listed for a place.
@@ -310,19 +308,14 @@ impl Queue {
 
     pub(super) fn needs_sweep(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
-        self.is_idle() || has_young || self.waits.read.is_some() || !self.exits.batches.is_empty()
+        self.is_idle() || has_young || self.has_read_to_copy() || !self.exits.batches.is_empty()
     }
 
     pub(super) fn sweep(&mut self) {
         self.age_places();
         self.due.shrink_to_fit();
         self.exits.batches.clear();
-        let Some(read) = &mut self.waits.read else { return };
-        read.sweeps += 1;
-        // All waiters depend on this read, and the member that was asked may hang.
-        if read.copy_after.contains(&read.sweeps) {
-            self.overdue.insert(read.request);
-        }
+        self.age_read();
     }
 
     /// Ends a request. Later replies to its copies count for nothing.
@@ -348,7 +341,7 @@ impl Queue {
             Op::Enter { .. } | Op::Peek { .. } | Op::Fence | Op::CheckKind => {
                 self.step_answered(context, &request, reply)
             }
-            Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_) => {
+            Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => {
                 self.read_answered(context, &request, reply)
             }
             Op::Leave { .. } => self.deletion_answered(context, &request, reply),

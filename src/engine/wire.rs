@@ -8,7 +8,7 @@ use etcd_client::{
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 
-use super::messages::{ALL, EnterMode, Listed, Listing, Op, Reply, Request};
+use super::messages::{ALL, EnterMode, Listed, Listing, Op, Reply, Request, Selection};
 use super::rule::Lane;
 use super::value::Value;
 use crate::kind::Kind;
@@ -40,13 +40,13 @@ impl Request {
         let rewrite = || self.put(self.config.fence_key.as_bytes(), self.config.fence_value.as_bytes());
         match &self.op {
             Op::Enter { key, value, mode } => Call::Txn(self.enter(key, value, *mode)),
-            Op::Peek { limit } | Op::List { limit: limit @ ALL, .. } => get(self.range(*limit)),
+            Op::Peek { limit } => get(self.range(*limit)),
             Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
             Op::CheckKind => get(GetOptions::new().with_prefix()),
-            Op::List { until, limit, .. } => get(self.newest(*until, *limit)),
-            Op::ListPart { digits, until, limit, .. } => {
+            Op::List(selection) => get(self.select(selection)),
+            Op::ListPart(selection, digits) => {
                 let part = self.name.part(self.config.lease, *digits);
-                Call::Get(part.start, self.newest(*until, *limit).with_range(part.end))
+                Call::Get(part.start, self.select(selection).with_range(part.end))
             }
             Op::Probe(keys) => {
                 let options = (!self.reads_values()).then(|| GetOptions::new().with_keys_only());
@@ -70,7 +70,10 @@ impl Request {
     pub(super) fn decode(&self, response: &Response) -> Option<Reply> {
         let revision = |header: Option<&ResponseHeader>| header.map(ResponseHeader::revision);
         match response {
-            Response::Get(get) => Some(Reply::Listed(self.listing(get, revision(get.header())?))),
+            Response::Get(get) => {
+                let as_of = self.selection().and_then(|selection| selection.as_of);
+                Some(Reply::Listed(self.listing(get, as_of.or(revision(get.header()))?)))
+            }
             Response::Delete(one) => {
                 Some(Reply::Written { at: revision(one.header())?, existed: vec![one.deleted() > 0] })
             }
@@ -168,8 +171,14 @@ impl Request {
 
     /// The values of candidates decide nothing, and may be large.
     fn reads_values(&self) -> bool {
-        self.rule.kind != Kind::Election
-            && !matches!(self.op, Op::List { values: false, .. } | Op::ListPart { values: false, .. })
+        self.rule.kind != Kind::Election && self.selection().is_none_or(|selection| selection.values)
+    }
+
+    fn selection(&self) -> Option<&Selection> {
+        match &self.op {
+            Op::List(selection) | Op::ListPart(selection, _) => Some(selection),
+            _ => None,
+        }
     }
 
     fn range(&self, limit: usize) -> GetOptions {
@@ -177,8 +186,12 @@ impl Request {
         if self.reads_values() { options } else { options.with_keys_only() }
     }
 
-    fn newest(&self, until: Revision, limit: usize) -> GetOptions {
-        self.range(limit).with_max_create_revision(until).with_sort(SortTarget::Create, SortOrder::Descend)
+    fn select(&self, &Selection { until, limit, as_of, .. }: &Selection) -> GetOptions {
+        let options = self.range(limit).with_revision(as_of.unwrap_or(0));
+        if limit == ALL {
+            return options;
+        }
+        options.with_max_create_revision(until).with_sort(SortTarget::Create, SortOrder::Descend)
     }
 
     fn listing(&self, range: &GetResponse, at: Revision) -> Listing {

@@ -17,6 +17,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -311,22 +312,31 @@ impl Watcher for Core {
     }
 }
 
-/// Has the sweeper woken if the engine needs a sweep, and none is planned yet.
+/// Has the sweeper woken if the engine needs a sweep or credit, and the sweeper does not know that yet.
 fn plan_sweep(state: &mut DriverState, deferred: &mut Deferred) {
     let needs_sweep = state.running.as_ref().is_some_and(|running| running.engine.needs_sweep());
     if needs_sweep && !state.is_sweeping {
         state.is_sweeping = true;
         deferred.wakes_sweeper = true;
     }
+    let unpaid = state.running.as_ref().and_then(|running| running.engine.unpaid());
+    if unpaid != state.unpaid {
+        state.unpaid = unpaid;
+        deferred.wakes_sweeper = true;
+    }
 }
 
-/// The sweeper: it sweeps, and releases the places that nobody has taken over, until the session closes.
+/// The sweeper: it sweeps, waits for credit, and releases the places that nobody has taken over, until the session closes.
 pub(super) async fn run(core: Arc<Core>) {
     let mut timer = pin!(sleep(SWEEP));
     let mut is_set = false;
     loop {
+        let unpaid = core.driver_state().unpaid;
         tokio::select! {
             () = core.closing() => return,
+            Some(()) = OptionFuture::from(unpaid.map(|extra| core.budget.covers(extra))) => {
+                core.report(|_| ());
+            }
             () = core.driver.wake.notified() => {
                 core.report(|running| {
                     for place in take(&mut running.given_up).into_values().flatten() {

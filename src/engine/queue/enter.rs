@@ -50,6 +50,9 @@ impl Queue {
             may_reappear: false,
             may_vanish: false,
         };
+        if self.places.is_empty() {
+            self.facts.arriving = Some(id);
+        }
         self.places.insert(id, Box::new(place));
         self.owners.insert(key.clone(), id);
         self.due.push_back(id);

@@ -6,10 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Context, Queue, Sent};
+use super::{Context, PendingRead, Queue, Sent};
 use crate::engine::credit::Extra;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 use crate::name::Key;
+
+/// A read without an answer is sent again after so many [sweeps](crate::engine::messages::SWEEP): after 0.3, 0.6, 1.2 and 2.4 s.
+const SWEEPS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
 
 /// The queues that wait for credit, by their prefixes.
 #[derive(Default)]
@@ -26,8 +29,9 @@ impl Unpaid {
         }
     }
 
-    pub(in crate::engine) fn is_empty(&self) -> bool {
-        self.copies.is_empty() && self.repeats.is_empty()
+    /// Returns what needs the least credit.
+    pub(in crate::engine) fn cheapest(&self) -> Option<Extra> {
+        if self.repeats.is_empty() { self.copies.first().map(|_| Extra::Copy) } else { Some(Extra::Repeat) }
     }
 }
 
@@ -36,7 +40,7 @@ impl Queue {
         let Some(place) = self.places.get(&id) else { return };
         let is_its_own = |request: &Request| match &request.op {
             Op::Leave { keys, .. } => keys.contains(&place.key),
-            Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_) => false,
+            Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => false,
             _ => request.place == id,
         };
         let Some(Sent { request, .. }) = self.requests.values().find(|sent| is_its_own(&sent.request)) else { return };
@@ -44,6 +48,21 @@ impl Queue {
             self.copy(context, request.id);
         } else {
             self.overdue.insert(request.id);
+        }
+    }
+
+    /// Returns whether the read for the waiters will need another copy. Its time stands still while one waits for credit.
+    pub(super) fn has_read_to_copy(&self) -> bool {
+        let has_copies_left = |read: PendingRead| SWEEPS_UNTIL_COPY.iter().any(|sweeps| read.sweeps < *sweeps);
+        self.waits.read.is_some_and(|read| has_copies_left(read) && !self.overdue.contains(&read.request))
+    }
+
+    /// Counts a sweep. All waiters depend on their read, and the member that was asked may hang.
+    pub(super) fn age_read(&mut self) {
+        let Some(read) = &mut self.waits.read else { return };
+        read.sweeps += 1;
+        if SWEEPS_UNTIL_COPY.contains(&read.sweeps) {
+            self.overdue.insert(read.request);
         }
     }
 

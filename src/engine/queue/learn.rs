@@ -6,7 +6,9 @@
 
 use super::{Context, Facts, Part, Place, Queue, Stage};
 use crate::engine::line::{Absence, Span, UNSEEN};
-use crate::engine::messages::{Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request};
+use crate::engine::messages::{
+    Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request, Selection,
+};
 use crate::engine::rule::PerLane;
 use crate::error::{Error, Loss, code};
 use crate::name::{Key, Revision};
@@ -15,14 +17,14 @@ impl Queue {
     pub(super) fn read_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         self.waits.read = None;
         match (reply, &request.op) {
-            (Reply::Listed(listing), &Op::List { until, .. }) => {
+            (Reply::Listed(listing), &Op::List(Selection { until, .. })) => {
                 // Of the oldest revision in a list that was cut off, there may be more keys.
                 let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
                 self.learn_length(listing.length);
                 self.waits.inconclusive_lists += 1;
                 self.learn(context, request, listing, span);
             }
-            (Reply::Listed(listing), &Op::ListPart { digits, .. }) => {
+            (Reply::Listed(listing), &Op::ListPart(_, digits)) => {
                 self.part_listed(context, Part { place: request.place, digits }, listing);
             }
             (Reply::Listed(listing), Op::Probe(asked)) => self.probed(context, asked, listing),
@@ -43,9 +45,9 @@ impl Queue {
                 }
                 self.listed_at(request, at);
             }
-            (Reply::Failed(Failure::Unknown), Op::List { .. }) if self.may_have_grown_long(context) => {
-                self.facts.length_is_doubted = true;
-            }
+            (Reply::Failed(Failure::Unknown), Op::List(_)) => self.facts.length_is_doubted = true,
+            // etcd may have compacted the past.
+            (Reply::Failed(Failure::Again), _) => self.facts.arriving = None,
             // The next probe is shorter.
             (Reply::Failed(Failure::Never), Op::Probe(keys)) if keys.len() > 2 => self.exits.refused = Some(keys.len()),
             (Reply::Failed(Failure::Never), _) => match self.first() {
@@ -120,6 +122,7 @@ impl Queue {
     }
 
     pub(in crate::engine) fn gone(&mut self, context: &mut Context, key: &Key, absence: Absence) {
+        self.facts.arriving = None;
         if let Some(&last_sent) = self.requests.keys().next_back() {
             self.line.remember(key, absence, last_sent);
         }
@@ -144,6 +147,7 @@ impl Queue {
         if self.line.created(key) == Some(created) {
             self.facts.released_until = self.facts.released_until.max(created);
             self.facts.unlisted_receipt = Some(context.last_id);
+            self.facts.arriving = None;
             self.facts.cause = Some(Cause::Receipt);
         }
     }

@@ -10,15 +10,14 @@
 //!    so the hand-offs pace these lists.
 //! 3. A part only adds keys to the line. It completes nothing, so no place holds by a part.
 //! 4. A *probe* reads single keys, where a short queue would be listed again. It removes only keys that it has asked for.
+//! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next read.
+//!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered, and then probes, however short the queue seems.
 
 use super::wait::{Cover, Outlook};
-use super::{Context, Part, Queue, SWEEPS_UNTIL_COPY};
+use super::{Context, Part, Queue};
 use crate::engine::line::{Absence, Span};
-use crate::engine::messages::{Cause, Listed, Listing, Op, PlaceId};
+use crate::engine::messages::{Cause, Listed, Listing, Op, PlaceId, Selection};
 use crate::name::{Key, Revision};
-
-/// A lease has 63 bits, so one digit divides a queue into about so many parts.
-const PARTS_OF_ONE_DIGIT: usize = 8;
 
 /// A list returns so many times more keys than a short queue needs. Then it is not repeated if some waiters give up.
 const RESERVE_OF_PART: usize = 4;
@@ -44,10 +43,9 @@ impl Queue {
         if !self.is_long(context) || self.is_listed(first) {
             return None;
         }
-        let one_digit_is_long = self.facts.length / PARTS_OF_ONE_DIGIT > context.config.limits.long;
         match self.last_part(id) {
-            None if one_digit_is_long || self.facts.length_is_doubted => Some(2),
-            None | Some(2) => Some(1),
+            None => Some(2),
+            Some(2) => Some(1),
             Some(_) => None,
         }
     }
@@ -56,14 +54,16 @@ impl Queue {
     pub(super) fn next_list(
         &self,
         context: &Context,
-        first @ (until, _): (Revision, PlaceId),
+        first @ (until, id): (Revision, PlaceId),
         limit: usize,
         values: bool,
     ) -> Op {
+        let as_of = (self.facts.arriving == Some(id)).then_some(until);
+        let select = |reserve| Selection { until, limit: limit.saturating_mul(reserve), values, as_of };
         match self.next_part(context, first) {
-            Some(digits) => Op::ListPart { digits, until, limit: limit.saturating_mul(RESERVE_OF_PART), values },
-            None if self.is_long(context) => Op::List { until, limit: limit.saturating_mul(RESERVE_OF_WHOLE), values },
-            None => Op::List { until, limit, values },
+            Some(digits) => Op::ListPart(select(RESERVE_OF_PART), digits),
+            None if self.is_long(context) => Op::List(select(RESERVE_OF_WHOLE)),
+            None => Op::List(select(1)),
         }
     }
 
@@ -103,7 +103,7 @@ impl Queue {
 
     /// Finds out which keys before a place were deleted while no watch covered them.
     pub(super) fn close_gaps(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
-        if !self.is_long(context) {
+        if !self.is_long(context) && self.facts.arriving != Some(id) {
             return self.list(context, first);
         }
         let has_gap = |key: &Key| {
@@ -131,30 +131,6 @@ impl Queue {
             }
         }
         self.facts.cause = Some(Cause::List);
-    }
-
-    /// Returns after how many sweeps a read without an answer is sent again. Far back in a queue there is no hurry, and
-    /// copies would add to the load that has made the read slow.
-    pub(super) fn copies_of(&self, context: &Context, read: &Op) -> &'static [u32] {
-        let is_near = |first @ (_, id): (Revision, PlaceId)| {
-            self.is_listed(first) || self.last_part(id).is_some() && matches!(read, Op::List { .. })
-        };
-        if self.first().is_none_or(is_near) {
-            &SWEEPS_UNTIL_COPY
-        } else if self.may_have_grown_long(context) {
-            &[]
-        } else if self.facts.length_is_doubted {
-            // The queue may be short, and a member may hang.
-            &SWEEPS_UNTIL_COPY[..1]
-        } else {
-            &SWEEPS_UNTIL_COPY
-        }
-    }
-
-    /// Returns whether the queue had more keys than a place lists when it enters. If thousands of sessions ask at once,
-    /// it is long by the time that etcd serves the next read.
-    pub(super) fn may_have_grown_long(&self, context: &Context) -> bool {
-        self.facts.length > context.config.limits.list
     }
 
     pub(super) fn learn_length(&mut self, length: usize) {

@@ -12,7 +12,7 @@ use std::mem::take;
 
 use super::{Context, PendingRead, Place, Queue, Stage};
 use crate::engine::line::{Span, UNSEEN};
-use crate::engine::messages::{ALL, Listed, Op, Output, PlaceEvent, PlaceId};
+use crate::engine::messages::{Listed, Op, Output, PlaceEvent, PlaceId, Selection};
 use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::name::{Key, Revision};
 
@@ -80,7 +80,7 @@ impl Queue {
             Outlook::Unknown if self.next_part(context, first).is_some() => self.list(context, first),
             // One list serves all places that wait by now.
             Outlook::Unknown if self.waits.places.len() > 1 && !self.is_listed(first) => {
-                self.read(context, id, Op::List { until: Revision::MAX, limit: ALL, values: true });
+                self.read(context, id, Op::List(Selection::EVERYONE));
             }
             Outlook::Unknown => self.list(context, first),
         }
@@ -230,9 +230,8 @@ impl Queue {
         }
         let is_paid = self.pay_repeat(context, id);
         if is_paid {
-            let copy_after = self.copies_of(context, &op);
             let request = self.send(context, id, op);
-            self.waits.read = Some(PendingRead { request, sweeps: 0, copy_after });
+            self.waits.read = Some(PendingRead { request, sweeps: 0 });
         }
     }
 

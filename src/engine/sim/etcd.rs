@@ -35,6 +35,7 @@ pub(super) fn perform_bundle(etcd: &mut Model, bundle: &Bundle) -> BundleReply {
     match response {
         Ok(response) => bundle.decode(&response).expect("the response is complete"),
         Err(status) if status.message().contains("lease not found") => bundle.fail(Failure::NoLease),
+        Err(status) if status.message().contains("required revision") => bundle.fail(Failure::Again),
         Err(status) => panic!("etcd refuses {bundle:?}: {status}"),
     }
 }

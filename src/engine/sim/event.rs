@@ -57,6 +57,8 @@ pub(in crate::engine) enum Event {
     DeleteOdd(usize),
     Fill,
     MakeSpace,
+    /// Only reads notice it.
+    Compact,
     Save,
     Restore,
     /// With `--bump-revision`.
@@ -77,7 +79,7 @@ impl World {
             Event::Sweep(s) => self.report(s, Engine::sweep),
             Event::Share(s, refusal) => self.share(s, refusal)?,
             Event::Spend(s) => self.sessions[s].credit = Credit::default(),
-            Event::Earn(s) => self.sessions[s].credit = Credit::FULL,
+            Event::Earn(s) => self.earn(s),
             Event::Watch(s, w, lag) => self.sessions[s].stream.can_advance(w).then(|| self.watch(s, w, lag))?,
             Event::Deny(s) => {
                 self.sessions[s].stream.deny()?;
@@ -116,6 +118,7 @@ impl World {
             }
             Event::Fill => self.is_full = true,
             Event::MakeSpace => self.is_full = false,
+            Event::Compact => self.etcd.store.compacted = self.etcd.store.revision,
             Event::Save => self.snapshot = Some(self.etcd.clone()),
             Event::Restore => self.rewind(self.snapshot.clone()?),
             Event::RestoreAhead => {
@@ -216,6 +219,13 @@ impl World {
             session.history.reach(session.watched_history, CLUSTER, at);
             session.idle_reads = 0;
             self.pass_notices(s);
+        }
+    }
+
+    fn earn(&mut self, s: usize) {
+        self.sessions[s].credit = Credit::FULL;
+        if self.sessions[s].engine.as_ref().and_then(Engine::unpaid).is_some() {
+            self.report(s, |_| ());
         }
     }
 

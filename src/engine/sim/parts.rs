@@ -21,8 +21,8 @@ impl World {
         }
         self.sessions[s].last_request = request.id;
         match (&request.op, &self.sessions[s].part) {
-            (Op::ListPart { .. }, _) => self.sessions[s].part = Some(SimPart::Asked(request.id)),
-            (Op::List { .. }, Some(SimPart::Listed(id, keys))) if *id == request.place => {
+            (Op::ListPart(..), _) => self.sessions[s].part = Some(SimPart::Asked(request.id)),
+            (Op::List(_), Some(SimPart::Listed(id, keys))) if *id == request.place => {
                 let place = &self.sessions[s].places[id];
                 let was_listed = |record: &Record| {
                     keys.iter().any(|listed| listed.key == record.key && listed.created == record.created)
@@ -33,7 +33,7 @@ impl World {
                 assert!(may_list, "task {} lists all keys while its part blocks it", place.task);
                 self.sessions[s].part = None;
             }
-            (Op::List { .. }, _) => self.sessions[s].part = None,
+            (Op::List(_), _) => self.sessions[s].part = None,
             _ => {}
         }
     }

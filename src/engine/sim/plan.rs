@@ -36,7 +36,7 @@ pub(in crate::engine) enum Fault {
     Deadline,
     /// The fence moves, the database is full, a request or a watch is refused.
     Refusal,
-    /// Keys further down, two keys of one revision, and keys on the lease of a session.
+    /// Keys further down, two keys of one revision, keys on the lease of a session, and compactions.
     Oddity,
     /// Keys and fences are deleted, and leases revoked.
     Operator,

@@ -281,8 +281,7 @@ impl World {
         let session = &mut self.sessions[s];
         match output {
             Output::Send(request) => {
-                let is_read =
-                    matches!(request.op, Op::List { .. } | Op::ListPart { .. } | Op::Probe(_) | Op::ListOwn(_));
+                let is_read = matches!(request.op, Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_));
                 session.idle_reads += u32::from(is_read);
                 assert!(
                     session.idle_reads < 16 || session.stream.state != StreamState::Open,

@@ -9,6 +9,7 @@ use super::outbox::Outbox;
 use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
+use crate::engine::credit::Extra;
 use crate::engine::messages::PlaceId;
 use crate::error::Loss;
 use crate::name::Key;
@@ -29,6 +30,8 @@ pub(crate) struct DriverState {
     pub(crate) running: Option<RunningEngine>,
     /// The task will sweep without being woken.
     pub(crate) is_sweeping: bool,
+    /// The task waits for credit for this.
+    pub(crate) unpaid: Option<Extra>,
     /// The keys that were left when the session was closed, and when they expire.
     pub(crate) orphans: Option<(Vec<Key>, Moment)>,
 }
