@@ -16,6 +16,7 @@ const HANDLED: &str = "grpc_server_handled_total";
 const RECEIVED: &str = "grpc_server_msg_received_total";
 const SENT: &str = "grpc_server_msg_sent_total";
 const EVENTS: &str = "etcd_debugging_mvcc_events_total";
+const WATCHES: &str = "etcd_debugging_mvcc_watcher_total";
 const COMMITTED: &str = "etcd_server_proposals_committed_total";
 const FSYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 
@@ -96,6 +97,14 @@ impl Probe {
         self.counters.iter().filter(|(name, _)| counted(name)).map(|(_, count)| count).sum()
     }
 
+    pub fn transactions(&self) -> f64 {
+        self.counters.get(&format!("{STARTED}:Txn")).copied().unwrap_or_default()
+    }
+
+    pub fn watches(&self) -> f64 {
+        self.counters.get(WATCHES).copied().unwrap_or_default()
+    }
+
     /// Renewals that etcd has answered.
     pub fn renewals(&self) -> f64 {
         self.counters.get(&format!("{SENT}:LeaseKeepAlive")).copied().unwrap_or_default()
@@ -172,7 +181,7 @@ fn add(counters: &mut BTreeMap<String, f64>, metrics: &str) {
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-        if ![STARTED, HANDLED, RECEIVED, SENT, EVENTS, COMMITTED, FSYNCS].contains(&name) {
+        if ![STARTED, HANDLED, RECEIVED, SENT, EVENTS, WATCHES, COMMITTED, FSYNCS].contains(&name) {
             continue;
         }
         let method = labels.split_once("grpc_method=\"").and_then(|(_, rest)| rest.split('"').next());
