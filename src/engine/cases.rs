@@ -424,3 +424,15 @@ fn a_waiter_that_arrives_reads_no_key_that_came_after_it() {
         }
     }
 }
+
+/// The session has not noticed yet that its stream is dead. In the new history, the queue was empty at that revision.
+#[test]
+fn a_list_of_the_past_from_another_history_grants_nothing() {
+    let mut world = World::new(Plan { go_clients: 1, ..Plan::calm(&[Rule::MUTEX], 1) });
+    play(&mut world, &[Save, Acquire(0, Wait), Advance(0), Delay(0), Advance(0), Advance(0)]);
+    play(&mut world, &[RestoreAhead, Go(0)]);
+    for _ in 0..10 {
+        world.apply(Advance(0));
+        assert!(!world.holds(0));
+    }
+}

@@ -129,7 +129,7 @@ impl Line {
         }
     }
 
-    /// Notes that the session's own key is the only one that a revision has created.
+    /// Notes that the session's own key is the only one in this queue that a revision has created.
     pub(super) fn extend(&mut self, created: Revision) {
         for lane in Lane::BOTH {
             let span = &mut self.complete[lane];

@@ -16,7 +16,14 @@ use crate::name::{Key, Revision};
 impl Queue {
     pub(super) fn read_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         self.waits.read = None;
+        // etcd may have compacted the past. A proxy can say that in its own words.
+        if matches!(reply, Reply::Failed(_)) && request.failures >= 2 {
+            self.facts.arriving = None;
+        }
         match (reply, &request.op) {
+            (Reply::Listed(listing), Op::List(Selection { as_of: Some(_), .. })) if !self.shows_own_key(&listing) => {
+                self.facts.arriving = None;
+            }
             (Reply::Listed(listing), &Op::List(Selection { until, .. })) => {
                 // Of the oldest revision in a list that was cut off, there may be more keys.
                 let span = Span { since: listing.cut.unwrap_or(0), until: until.min(listing.at) };
@@ -46,8 +53,6 @@ impl Queue {
                 self.listed_at(request, at);
             }
             (Reply::Failed(Failure::Unknown), Op::List(_)) => self.facts.length_is_doubted = true,
-            // etcd may have compacted the past.
-            (Reply::Failed(Failure::Again), _) => self.facts.arriving = None,
             // The next probe is shorter.
             (Reply::Failed(Failure::Never), Op::Probe(keys)) if keys.len() > 2 => self.exits.refused = Some(keys.len()),
             (Reply::Failed(Failure::Never), _) => match self.first() {

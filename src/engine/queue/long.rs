@@ -11,7 +11,8 @@
 //! 3. A part only adds keys to the line. It completes nothing, so no place holds by a part.
 //! 4. A *probe* reads single keys, where a short queue would be listed again. It removes only keys that it has asked for.
 //! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next read.
-//!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered, and then probes, however short the queue seems.
+//!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then reads only
+//!    the older keys. For the same reason it probes, however short the queue seems.
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
@@ -58,13 +59,21 @@ impl Queue {
         limit: usize,
         values: bool,
     ) -> Op {
-        let as_of = (self.facts.arriving == Some(id)).then_some(until);
+        let rule = self.places[&id].rule;
+        let lists_own_key = rule.waits_for().contains(&rule.lane());
+        let as_of = (self.facts.arriving == Some(id) && lists_own_key).then_some(until);
         let select = |reserve| Selection { until, limit: limit.saturating_mul(reserve), values, as_of };
         match self.next_part(context, first) {
             Some(digits) => Op::ListPart(select(RESERVE_OF_PART), digits),
             None if self.is_long(context) => Op::List(select(RESERVE_OF_WHOLE)),
             None => Op::List(select(1)),
         }
+    }
+
+    /// Returns whether a list of the past has the key that the session created at that revision. If not, the list may be
+    /// from a history that was rewound, and has grown beyond that revision again.
+    pub(super) fn shows_own_key(&self, Listing { at, keys, .. }: &Listing) -> bool {
+        keys.iter().any(|listed| listed.created == *at && self.owners.contains_key(&listed.key))
     }
 
     pub(super) fn part_listed(&mut self, context: &mut Context, part: Part, Listing { at, keys, .. }: Listing) {
