@@ -1,6 +1,6 @@
 //! Lets the requests of several queues share one transaction. That costs etcd a fraction of the single requests.
 //!
-//! 1. A bundle creates keys, or it deletes keys. So a deletion depends on no condition, and needs no space.
+//! 1. A bundle creates keys, or it deletes keys. So a deletion depends on no condition.
 //! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no order.
 //! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone. The
 //!    same happens if etcd refuses the bundle. So no request fails because of another.
@@ -54,7 +54,7 @@ impl Bundle {
         Self { requests: vec![request] }
     }
 
-    /// Packs requests into bundles with fewer than `limit` operations. One is left for the condition on the fence.
+    /// Packs requests into bundles with up to `limit` operations.
     pub(crate) fn pack(requests: Vec<Arc<Request>>, limit: usize) -> Vec<Self> {
         let mut bundles: Vec<Self> = Vec::new();
         for request in requests {
@@ -69,11 +69,15 @@ impl Bundle {
 
     fn has_room(&self, request: &Request, limit: usize) -> bool {
         let has_its_queue = self.requests.iter().any(|other| other.name.prefix() == request.name.prefix());
-        !has_its_queue && request.operations().is_some_and(|more| self.operations() + more < limit)
+        !has_its_queue && request.operations().is_some_and(|more| self.operations() + more <= limit)
     }
 
     pub(crate) fn operations(&self) -> usize {
         self.requests.iter().filter_map(|request| request.operations()).sum()
+    }
+
+    pub(crate) fn deletes(&self) -> bool {
+        matches!(self.requests[0].op, Op::Leave { .. })
     }
 
     pub(crate) fn requests(&self) -> &[Arc<Request>] {
@@ -114,7 +118,9 @@ impl Bundle {
 
     /// Returns what a failure of the call means for the requests.
     pub(crate) fn fail(&self, failure: Failure) -> BundleReply {
-        if failure == Failure::Never && self.requests.len() > 1 {
+        // If its database is full, etcd 3.4 refuses every transaction. It still deletes single keys.
+        let may_pass_alone = failure == Failure::Never || failure == Failure::Full && self.deletes();
+        if may_pass_alone && self.requests.len() > 1 {
             return BundleReply::Split;
         }
         BundleReply::Each(self.requests.iter().map(|_| Reply::Failed(failure)).collect())

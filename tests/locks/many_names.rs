@@ -107,6 +107,24 @@ async fn a_proposal_that_is_too_large_fails_no_other() -> TestResult {
     .await
 }
 
+/// etcd 3.4 refuses every transaction then, also one that only deletes.
+#[tokio::test]
+async fn many_locks_are_released_while_the_database_is_full() -> TestResult {
+    on(Etcd::start_with(&["--quota-backend-bytes=2097152", "--backend-batch-limit=1"]), async |world: &World| {
+        let session = world.session().await?;
+        let mut guards = try_join_all(names(20).map(async |name| session.mutex(name).lock().await)).await?;
+        guards.extend(try_join_all((0..20).map(async |_| session.rwlock("ours/shared").read().await)).await?);
+        let mut client = world.client();
+        // The last write fits into the quota, but the pages for it do not.
+        while client.put("large", vec![0; 1_000], None).await.is_ok() {}
+        soon("all are released", try_join_all(guards.into_iter().map(Guard::unlock))).await?;
+        assert!(world.keys("ours/").await.is_empty());
+        client.delete("large", None).await?;
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_session_learns_how_many_operations_etcd_allows() -> TestResult {
     on(Etcd::start_with(&["--max-txn-ops=16"]), async |world: &World| {

@@ -101,10 +101,12 @@ impl Queue {
     /// Puts the keys of a deletion that has failed back, in front of the others.
     fn delete_again(&mut self, request: &Request, reply: &Reply) {
         let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
-        if matches!(reply, Reply::Failed(Failure::Never)) && keys.len() > 1 {
+        let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
+        // Without space, the fence is refused anyway. etcd 3.4 then refuses every transaction, and deletes single keys.
+        let lacks_space_for_fence = fence && matches!(reply, Reply::Failed(Failure::Full));
+        if is_refused && !lacks_space_for_fence && keys.len() > 1 {
             self.exits.refused = Some(keys.len());
         }
-        let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
         if fence && is_refused {
             // More than one request will delete these keys.
             self.may_come_late(request);

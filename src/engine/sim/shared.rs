@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::etcd;
 use super::world::{Packet, World};
 use crate::engine::bundle::{Bundle, BundleReply};
-use crate::engine::messages::{Failure, Op};
+use crate::engine::messages::Failure;
 
 impl World {
     /// Returns the requests of a session that etcd has not performed yet.
@@ -16,9 +16,9 @@ impl World {
     /// etcd performs the first bundle that these requests make up, or refuses it because of one of them.
     pub(super) fn share(&mut self, s: usize, refusal: Option<Failure>) -> Option<()> {
         let requests = self.unperformed(s).map(|packet| packet.request.clone()).collect();
-        let bundles = Bundle::pack(requests, self.plan.limits.batch + 3);
+        let bundles = Bundle::pack(requests, self.plan.limits.batch + 2);
         let bundle = bundles.into_iter().find(|bundle| bundle.requests().len() > 1)?;
-        let lacks_space = self.is_full && matches!(bundle.requests()[0].op, Op::Enter { .. });
+        let lacks_space = self.is_full && !bundle.deletes();
         let reply = match refusal.or(lacks_space.then_some(Failure::Full)) {
             Some(failure) => bundle.fail(failure),
             None => self.write(|etcd| etcd::perform_bundle(etcd, &bundle)),

@@ -19,7 +19,7 @@ pub(crate) struct Outbox {
     collected: Mutex<Vec<Arc<Request>>>,
     /// How many calls are on their way.
     pub(super) calls: AtomicUsize,
-    /// A bundle has fewer operations. etcd may allow fewer than usual.
+    /// The most operations in a bundle. It is halved whenever etcd allows fewer.
     pub(super) limit: AtomicUsize,
 }
 

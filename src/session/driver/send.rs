@@ -73,7 +73,8 @@ impl Core {
         let first = &bundle.requests()[0];
         let meaning = error.verdict();
         tracing::debug!(name = first.name.as_str(), ?error, ?meaning, "a request failed");
-        if error.may_come_late() {
+        // etcd may say "no space" after it has deleted the keys. The next deletion then finds none.
+        if error.may_come_late() || meaning == Verdict::Exhausted && bundle.deletes() {
             self.report(|running| {
                 for request in bundle.requests() {
                     running.engine.doubt(request);
@@ -95,7 +96,7 @@ impl Core {
         let reply = bundle.fail(failure);
         if matches!(reply, BundleReply::Split) {
             if error.has_too_many_operations() {
-                self.driver.outbox.limit.fetch_min(bundle.operations() / 2 + 1, Relaxed);
+                self.driver.outbox.limit.fetch_min(bundle.operations() / 2, Relaxed);
             }
             return reply;
         }
@@ -103,7 +104,7 @@ impl Core {
             self.pass_on(request, failure, error.again());
         }
         self.pass_on(first, failure, error);
-        if failure != Failure::Never || matches!(first.op, Op::Leave { .. }) {
+        if failure != Failure::Never || bundle.deletes() {
             sleep(retry::delay(first.failures)).await;
         }
         reply
