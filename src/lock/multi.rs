@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::clock::Deadline;
 use crate::engine::messages::Limits;
+use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result, code};
 use crate::guard::runner::{Runner, while_held};
 use crate::guard::{Guard, Lost, any, fenced};
@@ -222,40 +223,63 @@ impl Session {
     }
 }
 
-/// Locks them in their order. Until it has them all, their guards are in `guards`.
-async fn gather(mutexes: &[Mutex], wait: WaitForAll, guards: &mut Vec<Guard>) -> Result<Option<MultiGuard>> {
-    // The tries begin when the first lock is held. So of two calls with the same names, only one tries the others.
-    let tries: Vec<_> = mutexes[1..].iter().map(|mutex| Box::pin(mutex.try_lock())).collect();
-    let mut tries = Some(stream::iter(tries).buffered(TOGETHER));
-    for mutex in mutexes {
-        // The end of a hold is known before its reason.
-        let ended = any(guards.iter().map(|guard: &Guard| Box::pin(guard.ended())).collect());
-        let lock = async {
-            if let Some(coming) = tries.as_mut().filter(|_| !guards.is_empty()) {
-                let tried = coming.next().await.expect("each further mutex has a try");
-                if matches!(tried, Ok(Some(_))) || matches!(wait, WaitForAll::Not) {
-                    return tried;
-                }
-                // This releases the later locks. To hold one of them while waiting could be a deadlock.
-                tries = None;
-            }
-            match wait {
-                WaitForAll::Patiently => mutex.lock().await.map(Some),
-                WaitForAll::Not => mutex.try_lock().await,
-                WaitForAll::Until(until) => mutex.try_lock_for(until.saturating_duration_since(Instant::now())).await,
-            }
-        };
-        let guard = tokio::select! {
-            biased;
-            () = ended => return Err(Lost::of(guards).await.into()),
-            guard = lock => guard?,
-        };
-        match guard {
-            Some(guard) => guards.push(guard),
-            None => return Ok(None),
+impl WaitForAll {
+    fn time_left(self) -> Duration {
+        match self {
+            Self::Until(until) => until.saturating_duration_since(Instant::now()),
+            Self::Patiently | Self::Not => Duration::MAX,
         }
     }
+
+    async fn lock(self, mutex: &Mutex) -> Result<Option<Guard>> {
+        match self {
+            Self::Patiently => mutex.lock().await.map(Some),
+            Self::Not => mutex.try_lock().await,
+            Self::Until(_) => mutex.try_lock_for(self.time_left()).await,
+        }
+    }
+
+    async fn try_lock(self, mutex: &Mutex) -> Result<Option<Guard>> {
+        mutex.queue.try_lock_within(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), self.time_left()).await
+    }
+}
+
+/// Locks them in their order. Until it has them all, their guards are in `guards`.
+async fn gather(mutexes: &[Mutex], wait: WaitForAll, guards: &mut Vec<Guard>) -> Result<Option<MultiGuard>> {
+    // The first one is locked alone. So of two calls with the same names, only one tries the others.
+    let Some(first) = wait.lock(&mutexes[0]).await? else { return Ok(None) };
+    guards.push(first);
+
+    let tries: Vec<_> = mutexes[1..].iter().map(|mutex| Box::pin(wait.try_lock(mutex))).collect();
+    let mut outcomes = stream::iter(tries).buffered(TOGETHER);
+    let may_wait = || !matches!(wait, WaitForAll::Not) && !wait.time_left().is_zero();
+    while let Some(tried) = unless_lost(guards, outcomes.next()).await? {
+        match tried {
+            Ok(Some(guard)) => guards.push(guard),
+            Ok(None) | Err(_) if may_wait() => break,
+            Ok(None) => return Ok(None),
+            Err(error) => return Err(error),
+        }
+    }
+    // This releases the later locks. To hold one of them while waiting could be a deadlock.
+    drop(outcomes);
+
+    for mutex in &mutexes[guards.len()..] {
+        let Some(guard) = unless_lost(guards, wait.lock(mutex)).await?? else { return Ok(None) };
+        guards.push(guard);
+    }
     Ok(Some(MultiGuard { guards: take(guards) }))
+}
+
+/// Runs `future`, and fails as soon as one of the locks is lost.
+async fn unless_lost<F: Future>(guards: &[Guard], future: F) -> Result<F::Output> {
+    // The end of a hold is known before its reason.
+    let ended = any(guards.iter().map(|guard: &Guard| Box::pin(guard.ended())).collect());
+    tokio::select! {
+        biased;
+        () = ended => Err(Lost::of(guards).await.into()),
+        output = future => Ok(output),
+    }
 }
 
 impl MultiGuard {

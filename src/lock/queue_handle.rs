@@ -121,9 +121,20 @@ impl QueueHandle {
     }
 
     pub(crate) async fn try_lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Option<G>> {
+        self.try_lock_within(rule, value, Duration::MAX).await
+    }
+
+    /// Tries for a caller that needs the answer within `limit`. So a member that hangs is got round in time.
+    pub(crate) async fn try_lock_within<G: Grant>(
+        &self,
+        rule: Rule,
+        value: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Option<G>> {
+        let limit = limit.max(ANSWER).min(self.session.core().call_limit);
         let mode = if self.view.contended.load(Ordering::Relaxed) { WaitMode::TryAfterList } else { WaitMode::Try };
         let mut claim = self.claim(rule, value, mode)?;
-        let is_free = claim.reach_within(Progress::Granted, self.session.core().call_limit).await?;
+        let is_free = claim.reach_within(Progress::Granted, limit).await?;
         Ok(if is_free { Some(self.grant(*claim)) } else { self.not_free() })
     }
 
