@@ -2,37 +2,32 @@
 //!
 //! 1. Each copy and each repeat spends one unit of [`Credit`], and waits while there is none.
 //! 2. A call that ends promptly fills the budget. So a member that hangs is got round as long as another one answers.
-//! 3. An answer that comes late shows that etcd is slow, and that no member hangs. Copies would only add to its load, so
-//!    the budget falls to the reserve for repeats.
-//! 4. Time earns one unit in each period. If no answers come, the period grows by random steps. etcd also works on requests
-//!    that have timed out, so thousands of sessions must ask more rarely before any of them gets an answer in time.
-//! 5. First tries, deletions, and the streams for renewals and watches do not use the budget. When etcd is back after an
-//!    outage, the call that opens the watch stream fills it.
+//! 3. If a call is late, and no other has ended promptly meanwhile, all of etcd is slow. Copies would only add to its load,
+//!    so the budget falls to the reserve for repeats.
+//! 4. Time earns one unit in each period. While etcd is slow, a period is as long as the time limit of a call. So a session
+//!    then has about one extra request on its way, and learns from it when etcd is back.
+//! 5. First tries, deletions, and the streams for renewals and watches do not use the budget.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::sync::{Mutex as FairMutex, Notify};
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::engine::credit::{Credit, Extra};
 use crate::error::CallError;
 use crate::sync::lock;
 
-/// A call that takes longer is late.
+/// A call that takes longer is late. It is also the period while nothing shows that etcd is slow: all copies may have
+/// gone to a member that hangs, before the connection to it counted as silent.
 const PROMPT: Duration = Duration::from_millis(500);
-
-/// The longest period, as a multiple of the shortest.
-const LONGEST: u32 = 4;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
     balance: Mutex<Balance>,
-    shortest_period: Duration,
+    /// The period while etcd is slow.
+    slow_period: Duration,
     earned: Notify,
-    /// Those who wait for credit stand in a line, so that an answer wakes only the first of each line.
-    copies: FairMutex<()>,
-    repeats: FairMutex<()>,
 }
 
 #[derive(Debug)]
@@ -41,14 +36,14 @@ struct Balance {
     period: Duration,
     /// When the present period began.
     begun: Instant,
-    /// When a call last ended promptly, or the period last grew. Silence after earlier calls is no news.
-    news: Instant,
+    /// When a call last filled the budget.
+    filled: Instant,
 }
 
 impl Balance {
-    fn full(period: Duration) -> Self {
+    fn full() -> Self {
         let now = Instant::now();
-        Self { credit: Credit::FULL, period, begun: now, news: now }
+        Self { credit: Credit::FULL, period: PROMPT, begun: now, filled: now }
     }
 
     /// Adds the credit for the periods that have passed.
@@ -58,61 +53,47 @@ impl Balance {
         self.begun += self.period * periods;
     }
 
-    fn stop_copies(&mut self) {
+    fn stop_copies(&mut self, period: Duration) {
         self.update();
         self.credit = self.credit.min(Credit::RESERVE);
+        self.period = period;
     }
 }
 
 impl Budget {
-    pub(super) fn new(shortest_period: Duration) -> Self {
-        Self {
-            balance: Mutex::new(Balance::full(shortest_period)),
-            shortest_period,
-            earned: Notify::new(),
-            copies: FairMutex::default(),
-            repeats: FairMutex::default(),
-        }
+    pub(super) fn new(slow_period: Duration) -> Self {
+        Self { balance: Mutex::new(Balance::full()), slow_period, earned: Notify::new() }
     }
 
     /// Accounts for the end of a call.
     pub(super) fn count<T>(&self, sent: Instant, outcome: &Result<T, CallError>) {
-        let mut balance = lock(&self.balance);
         let is_prompt = sent.elapsed() <= PROMPT;
-        let has_cost_nothing = |error: &CallError| (is_prompt || error.is_without_effect()) && !error.is_overload();
-        match outcome {
-            Ok(_) if is_prompt => *balance = Balance::full(self.shortest_period),
-            Ok(_) => {
+        let shows_no_load = match outcome {
+            Ok(_) => is_prompt,
+            // etcd has not worked on a request that has never left, or that it has refused for lack of a leader.
+            Err(error) => (is_prompt || error.is_without_effect()) && !error.is_overload(),
+        };
+        let mut balance = lock(&self.balance);
+        if shows_no_load {
+            *balance = Balance::full();
+        } else if sent >= balance.filled {
+            balance.stop_copies(self.slow_period);
+            if outcome.is_ok() {
                 balance.credit = Credit::RESERVE;
                 balance.begun = Instant::now();
             }
-            Err(error) if has_cost_nothing(error) => *balance = Balance::full(self.shortest_period),
-            Err(_) if sent >= balance.news => {
-                balance.stop_copies();
-                balance.period = balance.period.mul_f64(1.0 + fastrand::f64()).min(self.shortest_period * LONGEST);
-                balance.news = Instant::now();
-            }
-            Err(_) => return,
         }
         drop(balance);
         self.earned.notify_waiters();
     }
 
-    /// Accounts for a renewal that etcd has acknowledged after this time, or not within it. A prompt one earns nothing,
-    /// because etcd renews leases also while its writes are far behind.
-    pub(crate) fn count_renewal(&self, took: Duration) {
-        if took > PROMPT {
-            lock(&self.balance).stop_copies();
-        }
+    /// Accounts for another sign that etcd is slow.
+    pub(crate) fn stop_copies(&self) {
+        lock(&self.balance).stop_copies(self.slow_period);
     }
 
     /// Waits until there is credit for a request, and pays for it. Cancel safe.
     pub(crate) async fn pay(&self, extra: Extra) {
-        let line = match extra {
-            Extra::Copy => &self.copies,
-            Extra::Repeat => &self.repeats,
-        };
-        let _first = line.lock().await;
         loop {
             self.covers(extra).await;
             let is_paid = self.with_credit(|credit| credit.pay(extra));
@@ -190,24 +171,34 @@ mod tests {
 
     /// Its member hangs, and another one has answered its copy.
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_times_out_costs_nothing_if_another_was_answered_meanwhile() {
+    async fn a_late_call_costs_nothing_if_another_was_answered_meanwhile() {
         let budget = Budget::new(PERIOD);
-        tokio::join!(call(&budget, PERIOD, &Err(CallError::TimedOut)), call(&budget, PROMPT, &Ok(())));
-        assert_eq!(spend(&budget, Extra::Copy), 10);
+        for late in [Ok(()), Err(CallError::TimedOut)] {
+            tokio::join!(call(&budget, PERIOD, &late), call(&budget, PROMPT, &Ok(())));
+            assert_eq!(spend(&budget, Extra::Copy), 10);
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_answers_repeats_become_rare() {
+    async fn without_answers_one_request_goes_in_each_period() {
         let budget = Budget::new(PERIOD);
-        let mut sent = Vec::new();
-        for _ in 0..50 {
-            sent.push(Instant::now());
-            call(&budget, PERIOD, &Err(CallError::TimedOut)).await;
-            assert_eq!(spend(&budget, Extra::Copy), 0);
+        call(&budget, PERIOD, &Err(CallError::TimedOut)).await;
+        let begun = Instant::now();
+        for _ in 0..12 {
             budget.pay(Extra::Repeat).await;
+            assert_eq!(spend(&budget, Extra::Copy), 0);
         }
-        assert_eq!(sent[2] - sent[0], 2 * PERIOD, "the reserve pays at once");
-        assert_eq!((sent[49] - sent[48]).as_secs_f64().round(), 20.0);
+        assert_eq!(begun.elapsed(), 10 * PERIOD, "the reserve pays for two");
+    }
+
+    /// The connection to a member that hangs counts as silent only after the first copies have taken it.
+    #[tokio::test(start_paused = true)]
+    async fn another_copy_follows_soon_if_nothing_shows_that_etcd_is_slow() {
+        let budget = Budget::new(PERIOD);
+        spend(&budget, Extra::Copy);
+        let begun = Instant::now();
+        budget.pay(Extra::Copy).await;
+        assert_eq!(begun.elapsed(), PROMPT);
     }
 
     #[tokio::test(start_paused = true)]
@@ -224,7 +215,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_idle_session_gets_its_budget_back_and_no_more() {
         let budget = Budget::new(PERIOD);
-        budget.count_renewal(LATE);
+        budget.stop_copies();
         assert_eq!(spend(&budget, Extra::Copy), 0);
         sleep(PERIOD * 1_000).await;
         assert_eq!(spend(&budget, Extra::Copy), 10);

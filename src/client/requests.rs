@@ -93,14 +93,14 @@ impl Requests {
         }
     }
 
-    /// Waits until a call that has failed may be repeated: for the next delay, and for the budget. Cancel safe.
-    pub(crate) async fn before_repeat(&self, delays: &mut Delays) {
+    /// Waits for the next delay, and then pays for the repeat of a call that has failed. Cancel safe.
+    pub(crate) async fn pay_repeat(&self, delays: &mut Delays) {
         sleep(delays.next()).await;
         self.budget.pay(Extra::Repeat).await;
     }
 
-    /// Does the same, and returns `false` if the time is up, or if there is no budget `until` then.
-    async fn may_repeat(&self, delays: &mut Delays, until: Instant) -> bool {
+    /// Does the same for a call that has to end at `until`. Returns `false` if the repeat cannot be paid in time.
+    async fn pay_repeat_until(&self, delays: &mut Delays, until: Instant) -> bool {
         if Instant::now() >= until {
             return false;
         }
@@ -108,8 +108,8 @@ impl Requests {
         timeout_at(until, self.budget.pay(Extra::Repeat)).await.is_ok()
     }
 
-    /// Waits until a call without an answer may be copied: for `patience`, and for the budget. Cancel safe.
-    pub(crate) async fn before_copy(&self, patience: Duration) {
+    /// Waits for `patience`, and then pays for the copy of a call that has no answer. Cancel safe.
+    pub(crate) async fn pay_copy(&self, patience: Duration) {
         sleep(patience).await;
         self.budget.pay(Extra::Copy).await;
     }
@@ -164,7 +164,7 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => self.recover(error).await?,
             };
-            self.before_repeat(&mut delays).await;
+            self.pay_repeat(&mut delays).await;
         }
     }
 
@@ -185,19 +185,12 @@ impl Requests {
     pub(crate) async fn revoke(&self, lease: i64) -> Result<()> {
         let mut delays = retry::delays();
         loop {
-            match self.revoke_once(lease).await {
-                Ok(()) => return Ok(()),
-                Err(error) => self.recover(error).await?,
+            match self.call(self.client.lease_client().revoke(lease)).await {
+                Err(error) if error.verdict() != Verdict::NoLease => self.recover(error).await?,
+                _ => return Ok(()),
             };
             // Like every deletion, it does not wait for the budget.
             sleep(delays.next()).await;
-        }
-    }
-
-    pub(crate) async fn revoke_once(&self, lease: i64) -> Result<(), CallError> {
-        match self.call(self.client.lease_client().revoke(lease)).await {
-            Err(error) if error.verdict() != Verdict::NoLease => Err(error),
-            _ => Ok(()),
         }
     }
 
@@ -227,8 +220,8 @@ impl Requests {
                 Verdict::Reauthenticate if Instant::now() < until => self.reauthenticate().await?,
                 _ => return Err(self.failed(error)),
             }
-            let may_repeat = self.may_repeat(&mut delays, until).await;
-            if !may_repeat {
+            let is_paid = self.pay_repeat_until(&mut delays, until).await;
+            if !is_paid {
                 return Err(self.failed(error));
             }
         }
@@ -251,14 +244,14 @@ impl Requests {
             let answer = tokio::select! {
                 biased;
                 answer = answers.select_next_some() => answer,
-                () = self.before_copy(patience) => continue,
+                () = self.pay_copy(patience) => continue,
             };
             let error = match answer {
                 Ok(reply) => return Ok(reply),
                 Err(error) => self.recover(error).await?,
             };
-            let may_repeat = self.may_repeat(&mut delays, until).await;
-            if !may_repeat {
+            let is_paid = self.pay_repeat_until(&mut delays, until).await;
+            if !is_paid {
                 return Err(self.failed(error));
             }
         }

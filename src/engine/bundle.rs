@@ -32,6 +32,8 @@ impl Request {
     /// Returns how many operations the request adds to a bundle, or `None` if it is always sent alone.
     pub(crate) fn operations(&self) -> Option<usize> {
         match &self.op {
+            // Each copy has its own chance to miss a member that hangs.
+            _ if self.is_copy => None,
             Op::Enter { mode: EnterMode::WithoutList, .. } => Some(1),
             Op::Enter { .. } => Some(2),
             Op::Leave { keys, fence: false } => Some(keys.len()),
@@ -41,9 +43,10 @@ impl Request {
 
     fn can_share_with(&self, other: &Self) -> bool {
         match (&self.op, &other.op) {
+            _ if self.operations().is_none() || other.operations().is_none() => false,
             _ if self.config.lease != other.config.lease => false,
             (Op::Enter { .. }, Op::Enter { .. }) => self.fence == other.fence,
-            (Op::Leave { fence: false, .. }, Op::Leave { fence: false, .. }) => true,
+            (Op::Leave { .. }, Op::Leave { .. }) => true,
             _ => false,
         }
     }

@@ -1,9 +1,11 @@
 //! Single stories in the simulator's world, for what its promises do not see: what things cost, and how soon they
 //! happen. All promises are checked here, too.
 
+mod crowds;
+
 use super::messages::HandOver::{AfterDeletion, AtOnce};
 use super::messages::WaitMode::{Try, TryAfterList, Wait};
-use super::messages::{Failure, Limits, Notice, Op, Selection};
+use super::messages::{Failure, Limits, Notice, Op};
 use super::rule::Rule;
 use super::sim::event::Event::{self, *};
 use super::sim::plan::Plan;
@@ -23,11 +25,6 @@ fn play(world: &mut World, events: &[Event]) {
     for event in events {
         world.apply(*event).unwrap_or_else(|| panic!("{event:?} cannot happen"));
     }
-}
-
-/// Each task has a session, and a queue of three keys is long.
-fn long(tasks: &'static [Rule]) -> Plan {
-    Plan { limits: Limits { list: 2, long: 2, ..Limits::USUAL }, ..Plan::calm(tasks, tasks.len()) }
 }
 
 /// Returns what the requests on their way ask for.
@@ -168,40 +165,6 @@ fn a_read_that_hangs_is_sent_again() {
     play(&mut world, &[Sweep(1); 6]);
     play(&mut world, &[Advance(1), Advance(1)]);
     assert!(world.holds(1));
-}
-
-#[test]
-fn a_waiter_far_back_lists_a_part_after_a_break() {
-    let mut world = queued(long(&[Rule::MUTEX; 5]));
-    play(&mut world, &[Break(4), Mend(4)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
-}
-
-/// The lost answer had the length of the queue. The line still has the key of the former holder.
-#[test]
-fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
-    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
-    play(&mut world, &[Release(1, AtOnce), Tidy(1), Release(0, AtOnce)]);
-    world.calm_down();
-    play(&mut world, &[Acquire(1, Wait), Advance(0), Delay(0), Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(_, 2)]));
-    play(&mut world, &[Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(_, 1)]));
-    world.calm_down();
-    assert!(world.holds(1));
-}
-
-/// etcd's `--max-txn-ops` may be lower than usual.
-#[test]
-fn a_probe_that_is_refused_is_split() {
-    let mut world = queued(long(&[Rule::MUTEX; 12]));
-    play(&mut world, &[Release(9, AtOnce), Advance(0), Advance(0)]);
-    for watch in 0..2 {
-        world.apply(Watch(11, watch, 0));
-    }
-    assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 5));
-    play(&mut world, &[Fail(0, Failure::Never)]);
-    assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 2));
 }
 
 /// The event of a deletion mostly comes before its reply. A read of all own keys each time would be quadratic.
@@ -356,83 +319,5 @@ fn a_try_that_fails_writes_nothing() {
         let revision = world.etcd.store.revision;
         world.calm_down();
         assert!(world.tasks[0].place.is_none() && world.etcd.store.revision == revision, "{mode:?}");
-    }
-}
-
-#[test]
-fn copies_and_repeats_wait_for_credit() {
-    let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
-    play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Sweep(0)]);
-    assert_eq!(sent(&world).len(), 1);
-    play(&mut world, &[Earn(0)]);
-    assert_eq!(sent(&world).len(), 3);
-}
-
-#[test]
-fn a_read_is_neither_copied_nor_repeated_without_credit() {
-    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
-    play(&mut world, &[Break(1), Mend(1), Spend(1)]);
-    play(&mut world, &[Sweep(1); 50]);
-    assert_eq!(sent(&world).len(), 1);
-    play(&mut world, &[Fail(0, Failure::Unknown), Sweep(1)]);
-    assert_eq!(sent(&world).len(), 0);
-    play(&mut world, &[Earn(1)]);
-    assert_eq!(sent(&world).len(), 1);
-}
-
-/// Neither the repeat of the place's own request nor that of the deletion keeps the key in the queue.
-#[test]
-fn a_deletion_needs_no_credit() {
-    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
-    play(&mut world, &[Spend(0), Acquire(0, Wait), Advance(0), Delay(0), Release(0, AtOnce)]);
-    play(&mut world, &[Fail(0, Failure::Unknown), Advance(0)]);
-    assert_eq!(keys(&world), 0);
-}
-
-#[test]
-fn three_names_are_locked_in_one_revision_and_released_in_the_next() {
-    let mut world = World::new(Plan { elsewhere: 3, ..Plan::calm(&[Rule::MUTEX; 4], 1) });
-    let before = world.etcd.store.revision;
-    play(&mut world, &[Acquire(0, Wait), Acquire(1, Try), Acquire(2, Wait), Share(0, None)]);
-    world.calm_down();
-    assert!((0..3).all(|t| world.holds(t)));
-    play(&mut world, &[Release(0, AtOnce), Release(1, AtOnce), Release(2, AtOnce), Share(0, None)]);
-    world.calm_down();
-    assert_eq!(world.etcd.store.revision, before + 2);
-}
-
-/// With the condition on the newer fence, the bundle would let a late request create its key.
-#[test]
-fn requests_with_different_fences_share_no_transaction() {
-    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
-    play(&mut world, &[Acquire(0, Wait), MoveFence(0), Acquire(1, Wait), Advance(1), Advance(1)]);
-    assert!(world.apply(Share(0, None)).is_none());
-}
-
-/// By then, thousands may have come.
-#[test]
-fn a_waiter_that_arrives_reads_no_key_that_came_after_it() {
-    for list in [2, 48] {
-        let plan = Plan { limits: Limits { list, ..Limits::USUAL }, ..Plan::calm(&[Rule::MUTEX; 5], 5) };
-        let mut world = World::new(plan);
-        for t in 0..5 {
-            play(&mut world, &[Acquire(t, Wait), Advance(t)]);
-        }
-        while world.apply(Advance(0)).is_some() || (0..15).any(|n| world.apply(Watch(n / 3, n % 3, 0)).is_some()) {
-            let lists_present = |op: &&Op| matches!(op, Op::List(Selection { as_of: None, .. }));
-            assert!(!sent(&world).iter().any(lists_present), "{:?}", sent(&world));
-        }
-    }
-}
-
-/// The session has not noticed yet that its stream is dead. In the new history, the queue was empty at that revision.
-#[test]
-fn a_list_of_the_past_from_another_history_grants_nothing() {
-    let mut world = World::new(Plan { go_clients: 1, ..Plan::calm(&[Rule::MUTEX], 1) });
-    play(&mut world, &[Save, Acquire(0, Wait), Advance(0), Delay(0), Advance(0), Advance(0)]);
-    play(&mut world, &[RestoreAhead, Go(0)]);
-    for _ in 0..10 {
-        world.apply(Advance(0));
-        assert!(!world.holds(0));
     }
 }

@@ -1,5 +1,9 @@
 //! What is left of a session's budget for copies and repeats. `client/budget.rs` says how it is earned.
 
+use std::collections::BTreeSet;
+
+use crate::name::Key;
+
 /// A request that would not be sent if etcd answered every request at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extra {
@@ -40,5 +44,26 @@ impl Credit {
 
     pub(crate) fn earn(&mut self, requests: u32) {
         *self = Self(self.0.saturating_add(requests)).min(Self::FULL);
+    }
+}
+
+/// The queues that wait for credit, by their prefixes.
+#[derive(Default)]
+pub(super) struct Unpaid {
+    copies: BTreeSet<Key>,
+    repeats: BTreeSet<Key>,
+}
+
+impl Unpaid {
+    pub(super) fn of(&mut self, extra: Extra) -> &mut BTreeSet<Key> {
+        match extra {
+            Extra::Copy => &mut self.copies,
+            Extra::Repeat => &mut self.repeats,
+        }
+    }
+
+    /// Returns what needs the least credit.
+    pub(super) fn cheapest(&self) -> Option<Extra> {
+        if self.repeats.is_empty() { self.copies.first().map(|_| Extra::Copy) } else { Some(Extra::Repeat) }
     }
 }

@@ -15,8 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use self::extra::Unpaid;
-use super::credit::Credit;
+use super::credit::{Credit, Unpaid};
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::rule::{Lane, PerLane, Rule};
@@ -376,6 +375,7 @@ impl Queue {
             place,
             rule,
             failures,
+            is_copy: false,
             fence: context.fence,
             op,
         });

@@ -151,7 +151,7 @@ impl QueueHandle {
                     Err(error) if error.may_pass() => last_error = error,
                     answer => return answer,
                 }
-                self.session.core().before_repeat(&mut delays).await;
+                self.session.core().pay_repeat(&mut delays).await;
             }
         };
         tokio::select! {

@@ -147,7 +147,7 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     let mut delays = retry::delays();
     loop {
         match request().await {
-            Err(error) if error.may_pass() => core.before_repeat(&mut delays).await,
+            Err(error) if error.may_pass() => core.pay_repeat(&mut delays).await,
             answer => return answer,
         }
     }
@@ -180,7 +180,7 @@ impl Drop for PendingRecord<'_> {
                     let found = loop {
                         match core.read(|mut kv| async move { kv.get(record.as_str(), None).await }).await {
                             Ok(found) => break found,
-                            Err(_) => core.before_repeat(&mut delays).await,
+                            Err(_) => core.pay_repeat(&mut delays).await,
                         }
                     };
                     if found.kvs().iter().any(|record| lease_of(record) == lease) {

@@ -183,7 +183,7 @@ impl Drop for Lease {
         let may_have_keys = self.fence() != 0;
         self.revoker.runtime.spawn(async move {
             if !may_have_keys {
-                let _ = requests.revoke_once(id).await;
+                let _ = requests.call(requests.client.lease_client().revoke(id)).await;
                 return;
             }
             // If etcd was down, it gives the lease its whole TTL again when it is back.
@@ -192,8 +192,7 @@ impl Drop for Lease {
                 sleep(requests.call_limit).await;
             };
             tokio::select! {
-                // etcd lets the lease expire in any case, so the repeats can wait for the budget.
-                _ = requests.retry(|| requests.revoke_once(id)) => {}
+                _ = requests.revoke(id) => {}
                 () = over => {}
             }
         });

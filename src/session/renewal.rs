@@ -67,7 +67,7 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
         tracing::warn!(lease = lease.id, %loss, "the session lost its lease and asks for a new one");
         if loss == Loss::Expired {
             // If etcd is overloaded, thousands of sessions come back at this moment.
-            core.budget.count_renewal(lease.ttl);
+            core.budget.stop_copies();
         }
         let last = lease.id;
         core.phase.send_replace(Phase::Between { last, refusal: None });
@@ -111,7 +111,7 @@ async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
             }
         }
         tokio::select! {
-            () = core.before_repeat(&mut delays) => {}
+            () = core.pay_repeat(&mut delays) => {}
             () = core.closing.cancelled() => return None,
         }
     }
@@ -216,7 +216,7 @@ impl Renewer {
                 biased;
                 task = answers.select_next_some() => task,
                 () = sleep_until(until) => break,
-                () = self.requests.before_copy(patience) => continue,
+                () = self.requests.pay_copy(patience) => continue,
             };
             // The task fails only if the runtime shuts down.
             let Ok(answer) = task else { return Err(Error::Closed) };

@@ -59,7 +59,7 @@ async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestRe
     .await
 }
 
-/// The budget is used up by then, and time would earn one repeat in twenty seconds.
+/// The budget is used up by then.
 #[tokio::test(start_paused = true)]
 async fn all_waiters_go_on_soon_after_a_long_silence() -> TestResult {
     for ttl in [Duration::from_secs(10), 10 * LONG] {

@@ -145,11 +145,12 @@ async fn a_writer_s_release_costs_each_reader_one_read_at_most() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_many_hand_overs_deletes_its_key_once() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = world.session().await?;
-        let before = world.settled_requests(1.0).await;
+        // The names of one session would share their requests.
+        let sessions = futures_util::future::try_join_all((0..25).map(|_| world.session())).await?;
+        let before = world.settled_requests(25.0).await;
         let mut visits = tokio::task::JoinSet::new();
         for n in 0..50 {
-            let mutex = session.mutex(format!("name/{}", n / 2));
+            let mutex = sessions[n / 2].mutex(format!("name/{}", n / 2));
             visits.spawn(async move {
                 for moment in 0..20 {
                     let guard = mutex.lock().await.unwrap();
@@ -163,7 +164,7 @@ async fn each_of_many_hand_overs_deletes_its_key_once() -> TestResult {
             });
         }
         soon("all are done", visits.join_all()).await;
-        let spent = world.settled_requests(1.0).await.since(before);
+        let spent = world.settled_requests(25.0).await.since(before);
         assert_eq!(spent.writes, 1_000, "{spent:?}");
         Ok(())
     })

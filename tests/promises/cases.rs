@@ -159,7 +159,8 @@ async fn several_locks_that_come_too_late_are_not_blamed_on_etcd() -> TestResult
 
     // All are free, so `None` would be false.
     sleep(SECOND).await;
-    let error = ours.try_lock_all_for(&names, SECOND).await.expect_err("each lock takes a round trip");
+    etcd.latency(SECOND / 5);
+    let error = ours.try_lock_all_for(&names, SECOND).await.expect_err("they take three round trips");
     assert!(error.to_string().contains("of 100 locks"), "{error}");
     Ok(())
 }

@@ -3,37 +3,14 @@
 //! 1. A request that the credit does not cover stays due. It is sent when there is credit, if it is still needed then.
 //! 2. A deletion costs nothing, and waits for no request that is not on its way.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Context, PendingRead, Queue, Sent};
 use crate::engine::credit::Extra;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
-use crate::name::Key;
 
 /// A read without an answer is sent again after so many [sweeps](crate::engine::messages::SWEEP): after 0.3, 0.6, 1.2 and 2.4 s.
 const SWEEPS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
-
-/// The queues that wait for credit, by their prefixes.
-#[derive(Default)]
-pub(in crate::engine) struct Unpaid {
-    copies: BTreeSet<Key>,
-    repeats: BTreeSet<Key>,
-}
-
-impl Unpaid {
-    pub(in crate::engine) fn of(&mut self, extra: Extra) -> &mut BTreeSet<Key> {
-        match extra {
-            Extra::Copy => &mut self.copies,
-            Extra::Repeat => &mut self.repeats,
-        }
-    }
-
-    /// Returns what needs the least credit.
-    pub(in crate::engine) fn cheapest(&self) -> Option<Extra> {
-        if self.repeats.is_empty() { self.copies.first().map(|_| Extra::Copy) } else { Some(Extra::Repeat) }
-    }
-}
 
 impl Queue {
     pub(in crate::engine) fn hurry(&mut self, context: &mut Context, id: PlaceId) {
@@ -81,6 +58,7 @@ impl Queue {
         let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("the request is on its way");
         *copies += 1;
         let mut copy = Request::clone(request);
+        copy.is_copy = true;
         copy.fence = context.fence;
         self.may_come_late(&copy);
         context.outputs.push(Output::Send(Arc::new(copy)));

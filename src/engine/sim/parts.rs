@@ -15,11 +15,9 @@ impl World {
     /// A session sends a request.
     pub(super) fn check_read(&mut self, s: usize, request: &Request) {
         // A copy was decided on earlier, when the session knew less.
-        let is_copy = request.id <= self.sessions[s].last_request;
-        if is_copy {
+        if request.is_copy {
             return;
         }
-        self.sessions[s].last_request = request.id;
         match (&request.op, &self.sessions[s].part) {
             (Op::ListPart(..), _) => self.sessions[s].part = Some(SimPart::Asked(request.id)),
             (Op::List(_), Some(SimPart::Listed(id, keys))) if *id == request.place => {

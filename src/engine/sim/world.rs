@@ -13,7 +13,7 @@ use crate::client::history::History;
 use crate::engine::Engine;
 use crate::engine::credit::Credit;
 use crate::engine::messages::{
-    End, EngineConfig, Limits, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId, WaitMode, Wish,
+    End, EngineConfig, Limits, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -66,8 +66,6 @@ pub(super) struct SimSession {
     /// The last part that it has asked for. It is forgotten if a place enters or the stream breaks.
     pub(super) part: Option<SimPart>,
     pub(super) credit: Credit,
-    /// The newest request of its engine.
-    pub(super) last_request: RequestId,
 }
 
 pub(in crate::engine) struct Task {
@@ -166,7 +164,6 @@ impl World {
         let session = &mut self.sessions[s];
         session.lease = lease;
         session.part = None;
-        session.last_request = 0;
         session.credit = Credit::FULL;
         let mut engine = Engine::new(config, session.numbers.clone());
         engine.learn_fence(self.etcd.store.revision);

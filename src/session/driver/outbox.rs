@@ -4,30 +4,15 @@
 //! it lets the tasks run that are ready: one reply often wakes many of them, and each makes its next request.
 
 use std::mem::take;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::task::yield_now;
 
 use crate::engine::bundle::Bundle;
-use crate::engine::messages::{Limits, Request};
+use crate::engine::messages::Request;
 use crate::session::core::Core;
 use crate::sync::lock;
-
-pub(crate) struct Outbox {
-    /// While there are some, a task is about to send them.
-    collected: Mutex<Vec<Arc<Request>>>,
-    /// How many calls are on their way.
-    pub(super) calls: AtomicUsize,
-    /// The most operations in a bundle. It is halved whenever etcd allows fewer.
-    pub(super) limit: AtomicUsize,
-}
-
-impl Default for Outbox {
-    fn default() -> Self {
-        Self { collected: Mutex::default(), calls: AtomicUsize::new(0), limit: Limits::USUAL.batch.into() }
-    }
-}
 
 impl Core {
     pub(super) fn post(self: &Arc<Self>, request: Arc<Request>) {

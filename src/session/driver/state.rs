@@ -1,16 +1,16 @@
 //! What a session keeps under the mutex of its engine. The [driver](super) works on it.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
-use super::outbox::Outbox;
 use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
 use crate::engine::credit::Extra;
-use crate::engine::messages::PlaceId;
+use crate::engine::messages::{Limits, PlaceId, Request};
 use crate::error::Loss;
 use crate::name::Key;
 use crate::session::direct::handover::Question;
@@ -22,6 +22,22 @@ pub(crate) struct DriverShared {
     pub(crate) state: Mutex<DriverState>,
     pub(crate) wake: Notify,
     pub(crate) outbox: Outbox,
+}
+
+/// What the [outbox](super::outbox) keeps.
+pub(crate) struct Outbox {
+    /// While there are some, a task is about to send them.
+    pub(super) collected: Mutex<Vec<Arc<Request>>>,
+    /// How many calls are on their way.
+    pub(super) calls: AtomicUsize,
+    /// The most operations in a bundle. It is halved whenever etcd allows fewer.
+    pub(super) limit: AtomicUsize,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self { collected: Mutex::default(), calls: AtomicUsize::new(0), limit: Limits::USUAL.batch.into() }
+    }
 }
 
 #[derive(Default)]

@@ -112,7 +112,7 @@ impl KeyWriter {
             }
             tokio::select! {
                 () = lease.over() => {}
-                () = core.before_repeat(&mut delays) => {}
+                () = core.pay_repeat(&mut delays) => {}
             }
         }
         Err(Unwritten::NoLease)

@@ -91,9 +91,7 @@ async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &Renew
         let Some(sent) = unanswered.pop_front() else {
             return StreamEnd::Broken { why: "more replies than renewals".to_owned(), renewed: true };
         };
-        let took = Moment::now().since(sent);
-        core.budget.count_renewal(took);
-        telemetry::renewed(took, lease.deadline().remaining());
+        telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
         lease.renewed(sent);
         failure.set(None);
         if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {

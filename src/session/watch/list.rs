@@ -70,7 +70,7 @@ impl ListWatch {
                 Err(error @ Error::Etcd { code: code::PERMISSION_DENIED, .. }) => return Err(error),
                 Err(error) => tracing::debug!(%error, "could not list the keys"),
             }
-            self.core.before_repeat(&mut self.delays).await;
+            self.core.pay_repeat(&mut self.delays).await;
         }
     }
 
