@@ -321,3 +321,13 @@ fn a_try_that_fails_writes_nothing() {
         assert!(world.tasks[0].place.is_none() && world.etcd.store.revision == revision, "{mode:?}");
     }
 }
+
+/// Keys of a name further down fill its first list.
+#[test]
+fn a_try_whose_list_is_cut_off_lists_all_keys_before_it_writes() {
+    let mut world = World::new(Plan { go_clients: 1, ..Plan::calm(&[Rule::MUTEX], 1) });
+    play(&mut world, &[Go(0), PutOdd(0, 6), Acquire(0, TryAfterList)]);
+    let revision = world.etcd.store.revision;
+    world.calm_down();
+    assert!(world.tasks[0].place.is_none() && world.etcd.store.revision == revision);
+}

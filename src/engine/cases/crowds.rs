@@ -119,3 +119,12 @@ fn a_list_of_the_past_from_another_history_grants_nothing() {
         assert!(!world.holds(0));
     }
 }
+
+/// The request under the former lease would fail the bundle, and so end the new lease.
+#[test]
+fn requests_under_different_leases_share_no_transaction() {
+    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
+    play(&mut world, &[Acquire(0, Wait), Deadline(0), Wipe, Renew(0), Acquire(1, Wait)]);
+    assert_eq!(world.packets[0].request.fence, world.packets[1].request.fence);
+    assert!(world.apply(Share(0, None)).is_none());
+}
