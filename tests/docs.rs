@@ -178,6 +178,12 @@ fn cargo(words: &[&str]) -> Option<String> {
                     return Some(format!("there is no feature {feature}"));
                 }
             }
+            "--bin" => {
+                let file = format!("`src/bin/{}.rs`", own.next()?);
+                if !Page::read("README.md").text.contains(&file) {
+                    return Some(format!("the README has no program for {file}"));
+                }
+            }
             "--path" => assert_eq!(own.next(), Some(&".")),
             "--edges" => assert_eq!(own.next(), Some(&"normal,build")),
             "--open" | "--no-deps" | "--all-features" => {}
