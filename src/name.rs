@@ -87,6 +87,14 @@ impl Name {
         start..end
     }
 
+    /// Returns a range with about one of 512 keys: they begin with the first two digits of the lease, and one of four third
+    /// digits. So each session has its own sample, and none of its own keys is in it.
+    pub(crate) fn sample(&self, lease: i64) -> Range<Vec<u8>> {
+        let with_third = |digit: u8| [self.part(lease, 2).start, vec![digit]].concat();
+        let is_low = matches!(self.part(lease, 3).start.last(), Some(b'0'..=b'3'));
+        if is_low { with_third(b'4')..with_third(b'8') } else { with_third(b'0')..with_third(b'4') }
+    }
+
     /// The key of the place with this number.
     pub(crate) fn key(&self, lane: &str, lease: i64, number: u64) -> Key {
         format!("{}{lane}{lease:x}-{number:x}", self.prefix).into_bytes().into()

@@ -4,11 +4,11 @@
 //! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no order.
 //! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone. The
 //!    same happens if etcd refuses the bundle. So no request fails because of another.
-//! 4. Its transactions are not nested. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
+//! 4. No write is in a nested transaction. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
 
 use std::sync::Arc;
 
-use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{Txn, TxnOp, TxnResponse};
 
 use super::messages::{EnterMode, Failure, Op, Reply, Request};
 use super::wire::{Branch, Call, Response};
@@ -131,13 +131,13 @@ impl Bundle {
 
     fn share_out(&self, txn: &TxnResponse) -> Option<Vec<Reply>> {
         let at = txn.header()?.revision();
-        let all = txn.op_responses();
-        let mut rest: &[TxnOpResponse] = &all;
+        let mut rest = txn.op_responses();
         let mut replies = Vec::with_capacity(self.requests.len());
-        for request in &self.requests {
-            let own = rest.split_off(..request.operations()?)?;
+        for request in self.requests.iter().rev() {
+            let own = rest.split_off(rest.len().checked_sub(request.operations()?)?);
             replies.push(request.decode_txn(at, Branch::Then, own)?);
         }
+        replies.reverse();
         Some(replies)
     }
 }

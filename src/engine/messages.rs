@@ -243,6 +243,8 @@ pub(crate) enum EnterMode {
     WithoutList,
     /// It also lists up to so many keys, in key order.
     Listing(usize),
+    /// The same, unless a sample of the queue has a key. etcd counts all keys for a list, and other writes wait meanwhile.
+    ListingUnlessLong(usize),
     /// Only if no key that it would wait for is newer than this revision. It lists in either case.
     IfNoneAfter(Revision),
 }

@@ -79,13 +79,17 @@ impl Request {
             }
             Response::Txn(txn) => {
                 let branch = if txn.succeeded() { Branch::Then } else { Branch::Otherwise };
-                self.decode_txn(revision(txn.header())?, branch, &txn.op_responses())
+                self.decode_txn(revision(txn.header())?, branch, txn.op_responses())
             }
         }
     }
 
     /// Does the same with the responses to the request's operations in a transaction at the revision `at`.
-    pub(super) fn decode_txn(&self, at: Revision, branch: Branch, responses: &[TxnOpResponse]) -> Option<Reply> {
+    pub(super) fn decode_txn(&self, at: Revision, branch: Branch, mut responses: Vec<TxnOpResponse>) -> Option<Reply> {
+        // `EnterMode::ListingUnlessLong` has its list in there.
+        if let Some(TxnOpResponse::Txn(nested)) = responses.first() {
+            responses = nested.op_responses();
+        }
         let mut ranges = Vec::new();
         let mut existed = Vec::new();
         for response in responses {
@@ -123,7 +127,7 @@ impl Request {
             // A try is decided by this reply, also if an earlier request has created its key.
             EnterMode::Listing(ALL) => otherwise.push(self.list(ALL)),
             EnterMode::IfNoneAfter(_) => otherwise.push(self.list(self.rule.holders_and(1))),
-            EnterMode::Listing(_) | EnterMode::WithoutList => {}
+            EnterMode::Listing(_) | EnterMode::ListingUnlessLong(_) | EnterMode::WithoutList => {}
         }
         Txn::new().when(conditions).and_then(self.list_and_put(key, value, mode)).or_else(otherwise)
     }
@@ -148,9 +152,17 @@ impl Request {
         match mode {
             EnterMode::WithoutList => vec![put],
             EnterMode::Listing(limit) => vec![self.list(limit), put],
+            EnterMode::ListingUnlessLong(limit) => {
+                vec![TxnOp::txn(Txn::new().when([self.sample_is_empty()]).and_then([self.list(limit)])), put]
+            }
             // The condition has read the same keys.
             EnterMode::IfNoneAfter(_) => vec![self.list(ALL), put],
         }
+    }
+
+    fn sample_is_empty(&self) -> Compare {
+        let sample = self.name.sample(self.config.lease);
+        Compare::create_revision(sample.start, CompareOp::Equal, 0).with_range(sample.end)
     }
 
     fn list(&self, limit: usize) -> TxnOp {

@@ -128,3 +128,12 @@ fn requests_under_different_leases_share_no_transaction() {
     assert_eq!(world.packets[0].request.fence, world.packets[1].request.fence);
     assert!(world.apply(Share(0, None)).is_none());
 }
+
+/// The leases of the second and the fourth session begin with 104 and 100.
+#[test]
+fn a_place_that_meets_a_key_in_its_sample_lists_parts_and_counts_nothing() {
+    let mut world =
+        World::new(Plan { limits: Limits { long: 2, ..Limits::USUAL }, ..Plan::calm(&[Rule::MUTEX; 4], 4) });
+    play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0), Acquire(3, Wait), Advance(0), Advance(0)]);
+    assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
+}

@@ -79,6 +79,8 @@ impl Queue {
                 Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
                 Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
+                // The session has met nobody there, so thousands may be.
+                Step::Enter if self.facts.length == 0 => enter(EnterMode::ListingUnlessLong(limit)),
                 Step::Enter => enter(EnterMode::Listing(limit)),
                 Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },
@@ -136,12 +138,17 @@ impl Queue {
         let Place { ref key, rule, tries, .. } = *self.places[&id];
         let own =
             Listed { key: key.clone(), created, lease: context.config.lease, stated: Some(rule.stated()), seal: None };
-        let ahead = listing.as_ref().map_or(self.line.len().max(self.facts.length), |listing| listing.length);
+        let has_asked_for_list = !matches!(sent.op, Op::Enter { mode: EnterMode::WithoutList, .. });
+        let ahead = match &listing {
+            Some(listing) => Some(listing.length),
+            None if has_asked_for_list && self.facts.length == 0 => None,
+            None => Some(self.line.len().max(self.facts.length)),
+        };
         let exists = self.saw(context, own, at);
         if !exists {
             return self.end(context, id, End::KeyGone);
         }
-        context.tell(id, PlaceEvent::Entered { created, ahead: tries.is_none().then_some(ahead) });
+        context.tell(id, PlaceEvent::Entered { created, ahead: ahead.filter(|_| tries.is_none()) });
         self.waits.young.before_first_sweep.push(id);
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
         if listing.as_ref().is_some_and(shows_room) {
@@ -157,8 +164,8 @@ impl Queue {
             }
         }
         let Some(listing) = listing else {
-            // If it asked for a list, an earlier request has created the key, and that answer is missing.
-            self.facts.length_is_doubted |= matches!(sent.op, Op::Enter { mode: EnterMode::Listing(_), .. });
+            // The sample had a key, or an earlier request has created the key, and that answer is missing.
+            self.facts.length_is_doubted |= has_asked_for_list;
             return;
         };
         self.learn_length(listing.length);

@@ -13,6 +13,8 @@
 //! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next read.
 //!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then reads only
 //!    the older keys. For the same reason it probes, however short the queue seems.
+//! 6. The list in [`Op::Enter`] makes etcd count all keys while other writes wait, and before etcd 3.7 also the renewals. So
+//!    a place that does not know the queue leaves that list out if a small sample of the queue has a key.
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
