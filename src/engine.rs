@@ -179,6 +179,7 @@ impl Engine {
 
     /// Watches the keys that are not young any more, repeats slow reads, and forgets the queues without places.
     pub(crate) fn sweep(&mut self) {
+        self.context.is_busy = false;
         for prefix in take(&mut self.unswept) {
             if self.queues[&prefix].is_idle() {
                 self.queues.remove(&prefix);

@@ -35,6 +35,8 @@ pub(super) struct Context {
     /// How many more of them may be copies or repeats.
     pub(super) credit: Credit,
     pub(super) unpaid: Unpaid,
+    /// A place has entered since the last sweep.
+    pub(super) is_busy: bool,
     pub(super) outputs: Vec<Output>,
     numbers: Arc<KeyNumbers>,
     last_id: u64,
@@ -214,6 +216,7 @@ impl Context {
             fence: 0,
             credit: Credit::default(),
             unpaid: Unpaid::default(),
+            is_busy: false,
             outputs: Vec::new(),
             numbers,
             last_id: 0,

@@ -1,6 +1,7 @@
 //! Stories of long queues, of the budget, and of shared transactions.
 
 use super::*;
+use crate::engine::messages::EnterMode::ListingUnlessLong;
 use crate::engine::messages::Selection;
 
 /// Each task has a session, and a queue of three keys is long.
@@ -136,4 +137,16 @@ fn a_place_that_meets_a_key_in_its_sample_lists_parts_and_counts_nothing() {
         World::new(Plan { limits: Limits { long: 2, ..Limits::USUAL }, ..Plan::calm(&[Rule::MUTEX; 4], 4) });
     play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0), Acquire(3, Wait), Advance(0), Advance(0)]);
     assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
+}
+
+#[test]
+fn only_a_session_that_was_idle_takes_a_sample() {
+    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::READ; 3], 1) });
+    let takes_sample = |world: &World| matches!(sent(world)[..], [Op::Enter { mode: ListingUnlessLong(_), .. }]);
+    play(&mut world, &[Acquire(0, Wait)]);
+    assert!(takes_sample(&world));
+    play(&mut world, &[Advance(0), Advance(0), Acquire(2, Wait)]);
+    assert!(!takes_sample(&world));
+    play(&mut world, &[Advance(0), Advance(0), Sweep(0), Acquire(1, Wait)]);
+    assert!(takes_sample(&world));
 }

@@ -79,8 +79,9 @@ impl Queue {
                 Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
                 Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
-                // The session has met nobody there, so thousands may be.
-                Step::Enter if self.facts.length == 0 => enter(EnterMode::ListingUnlessLong(limit)),
+                // The session has met nobody there, so thousands may be. The sample costs 5 %, and a busy session leaves it
+                // out: no etcd serves thousands of such sessions.
+                Step::Enter if self.facts.length == 0 && !context.is_busy => enter(EnterMode::ListingUnlessLong(limit)),
                 Step::Enter => enter(EnterMode::Listing(limit)),
                 Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },
@@ -150,6 +151,7 @@ impl Queue {
         }
         context.tell(id, PlaceEvent::Entered { created, ahead: ahead.filter(|_| tries.is_none()) });
         self.waits.young.before_first_sweep.push(id);
+        context.is_busy = true;
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
         if listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
