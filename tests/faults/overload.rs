@@ -18,16 +18,20 @@ async fn handled(world: &World, method: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn slow_answers_bring_ten_copies_and_then_none() -> TestResult {
+async fn slow_answers_bring_about_ten_copies_and_then_none() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let mutex = detour.session().await?.mutex("name");
         let mut before = world.settled_requests(1.0).await;
         detour.link.set(Mode::LateAnswers(SLOW));
-        for copies in [10, 0] {
+        // The copies that the budget has, and the time that pays for one more.
+        for (copies, period) in [(10, Duration::from_millis(500)), (0, Duration::from_secs(5))] {
+            let begun = Instant::now();
             try_join_all((0..50).map(|_| mutex.queue())).await?;
+            let earned = begun.elapsed().div_duration_f64(period).ceil() as u64;
             let after = world.requests().await;
-            assert_eq!(after.since(before).reads, 50 + copies);
+            let sent = after.since(before).reads - 50;
+            assert!((copies..=copies + earned).contains(&sent), "{sent} copies");
             before = after;
         }
         detour.link.set(Mode::Pass);
