@@ -311,53 +311,6 @@ fn the_same_test_gives_the_same_history() {
     assert_eq!(one, other);
 }
 
-/// What it costs, in processor time of the test's thread, which does all the work.
-mod cost {
-    use rustix::time::{ClockId, clock_gettime};
-
-    use super::*;
-
-    /// Several times what either takes without optimisation on a busy machine.
-    const MOST: Duration = Duration::from_secs(3);
-
-    fn processor_time() -> Duration {
-        let time = clock_gettime(ClockId::ThreadCPUTime);
-        Duration::new(
-            time.tv_sec.try_into().expect("no negative time"),
-            time.tv_nsec.try_into().expect("below a second"),
-        )
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn thousands_of_renewals_take_little() -> Result<()> {
-        let etcd = FakeEtcd::new();
-        let sessions = [etcd.session(TTL).await?, etcd.session(TTL).await?, etcd.session(TTL).await?];
-        let begun = processor_time();
-        // Each session renews its lease six times per TTL.
-        sleep(180 * TTL).await;
-        let took = processor_time() - begun;
-        println!("3,240 renewals took {took:?}");
-        assert!(took < MOST, "{took:?}");
-        assert!(sessions.iter().all(|session| session.health().borrow().is_safe()));
-        Ok(())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_thousand_turns_take_little() -> Result<()> {
-        let etcd = FakeEtcd::new();
-        let session = etcd.session(TTL).await?;
-        let mutex = session.mutex("jobs");
-        let begun = processor_time();
-        for _ in 0..1_000 {
-            mutex.lock().await?.unlock().await?;
-        }
-        let took = processor_time() - begun;
-        println!("1,000 turns took {took:?}");
-        assert!(took < MOST, "{took:?}");
-        Ok(())
-    }
-}
-
 #[tokio::test]
 async fn without_a_paused_clock_time_is_real() -> Result<()> {
     let etcd = FakeEtcd::new();

@@ -7,6 +7,7 @@ mod certificates;
 mod conformance;
 mod dropped;
 mod fake;
+mod fake_cost;
 mod grpc_proxy;
 mod logins;
 mod members;
