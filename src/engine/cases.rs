@@ -11,6 +11,9 @@ use super::sim::event::Event::{self, *};
 use super::sim::plan::Plan;
 use super::sim::world::World;
 
+/// The first session opens its stream again while no list is on its way. A list that is lost would make its queue long.
+const REOPEN: [Event; 5] = [Mend(0), Spend(0), Fail(0, Failure::Again), Mend(0), Earn(0)];
+
 /// All tasks have queued in their order, and the first holds.
 fn queued(plan: Plan) -> World {
     let mut world = World::new(plan);
@@ -138,7 +141,9 @@ fn an_earlier_key_that_a_rewind_brings_back_is_not_left_behind() {
     world.calm_down();
     play(&mut world, &[Acquire(0, Wait)]);
     world.calm_down();
-    world.replay(&[RestoreAhead, Mend(0), Mend(0), Mend(0)]);
+    play(&mut world, &[RestoreAhead]);
+    play(&mut world, &REOPEN);
+    world.replay(&[Mend(0)]);
 }
 
 /// In a list without values, etcd 3.7 does not say that the key before the candidate is on its own lease.
@@ -247,7 +252,8 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 1));
     play(&mut world, &[Save, Release(1, AtOnce)]);
     world.calm_down();
-    play(&mut world, &[RestoreAhead, Mend(0), Mend(0), Advance(0), Advance(0)]);
+    play(&mut world, &[RestoreAhead]);
+    play(&mut world, &REOPEN);
     play(&mut world, &[Watch(0, 0, 0), Watch(0, 0, 0), Advance(0)]);
     play(&mut world, &[Release(3, AtOnce), Advance(1), Advance(1), Acquire(1, Wait), Advance(0), Release(0, AtOnce)]);
     assert!(!world.holds(2));
@@ -330,4 +336,21 @@ fn a_try_whose_list_is_cut_off_lists_all_keys_before_it_writes() {
     let revision = world.etcd.store.revision;
     world.calm_down();
     assert!(world.tasks[0].place.is_none() && world.etcd.store.revision == revision);
+}
+
+/// In the new history, another key has the create revision of the one that was released.
+#[test]
+fn a_receipt_of_the_former_history_lets_nobody_hold() {
+    let mut world = World::new(Plan { is_direct: true, go_clients: 1, ..Plan::calm(&[Rule::MUTEX; 2], 2) });
+    for events in [&[Save, Acquire(0, Wait)][..], &[Acquire(1, Wait)], &[Release(0, AtOnce), Receipt(1)]] {
+        play(&mut world, events);
+        world.calm_down();
+    }
+    play(&mut world, &[Release(1, AtOnce)]);
+    world.calm_down();
+    play(&mut world, &[Restore, Go(0)]);
+    play(&mut world, &[MoveFence(0); 6]);
+    play(&mut world, &[Mend(1), Mend(1), Mend(1), Acquire(1, Wait)]);
+    world.calm_down();
+    assert!(!world.holds(1));
 }
