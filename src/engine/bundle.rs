@@ -121,7 +121,7 @@ impl Bundle {
 
     /// Returns what a failure of the call means for the requests.
     pub(crate) fn fail(&self, failure: Failure) -> BundleReply {
-        // If its database is full, etcd 3.4 refuses every transaction. It still deletes single keys.
+        // If its database is full, etcd before 3.5.7 refuses every transaction. It still deletes single keys.
         let may_pass_alone = failure == Failure::Never || failure == Failure::Full && self.deletes();
         if may_pass_alone && self.requests.len() > 1 {
             return BundleReply::Split;

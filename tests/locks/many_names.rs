@@ -107,7 +107,7 @@ async fn a_proposal_that_is_too_large_fails_no_other() -> TestResult {
     .await
 }
 
-/// etcd 3.4 refuses every transaction then, also one that only deletes.
+/// Before 3.4.20 and 3.5.7, etcd refuses every transaction then, also one that only deletes.
 #[tokio::test]
 async fn many_locks_are_released_while_the_database_is_full() -> TestResult {
     on(Etcd::start_with(&["--quota-backend-bytes=2097152", "--backend-batch-limit=1"]), async |world: &World| {

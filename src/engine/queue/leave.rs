@@ -102,7 +102,8 @@ impl Queue {
     fn delete_again(&mut self, request: &Request, reply: &Reply) {
         let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
         let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
-        // Without space, the fence is refused anyway. etcd 3.4 then refuses every transaction, and deletes single keys.
+        // Without space, the fence is refused anyway. Before 3.5.7, etcd then refuses every transaction, and deletes
+        // single keys.
         let lacks_space_for_fence = fence && matches!(reply, Reply::Failed(Failure::Full));
         if is_refused && !lacks_space_for_fence && keys.len() > 1 {
             self.exits.refused = Some(keys.len());
