@@ -117,6 +117,11 @@ impl Engine {
         }
     }
 
+    /// etcd allows too few operations in a transaction for a sample.
+    pub(crate) fn stop_sampling(&mut self) {
+        self.context.may_sample = false;
+    }
+
     pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
         if request.config.lease == self.context.config.lease {
             self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request.id, reply));

@@ -87,12 +87,11 @@ impl Name {
         start..end
     }
 
-    /// Returns a range with about one of 512 keys: they begin with the first two digits of the lease, and one of four third
-    /// digits. So each session has its own sample, and none of its own keys is in it.
-    pub(crate) fn sample(&self, lease: i64) -> Range<Vec<u8>> {
-        let with_third = |digit: u8| [self.part(lease, 2).start, vec![digit]].concat();
-        let is_low = matches!(self.part(lease, 3).start.last(), Some(b'0'..=b'3'));
-        if is_low { with_third(b'4')..with_third(b'8') } else { with_third(b'0')..with_third(b'4') }
+    /// Divides the part with two digits by the third digit. Each quarter has about one of 512 keys.
+    pub(crate) fn quarters(&self, lease: i64) -> [Range<Vec<u8>>; 4] {
+        let part = self.part(lease, 2).start;
+        let with_third = |digit: u8| [&part[..], &[digit]].concat();
+        [b'0'..b'4', b'4'..b'8', b'8'..b'c', b'c'..b'g'].map(|third| with_third(third.start)..with_third(third.end))
     }
 
     /// The key of the place with this number.

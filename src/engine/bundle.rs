@@ -83,6 +83,12 @@ impl Bundle {
         matches!(self.requests[0].op, Op::Leave { .. })
     }
 
+    pub(crate) fn has_sample(&self) -> bool {
+        self.requests
+            .iter()
+            .any(|request| matches!(request.op, Op::Enter { mode: EnterMode::ListingUnlessLong(_), .. }))
+    }
+
     pub(crate) fn requests(&self) -> &[Arc<Request>] {
         &self.requests
     }

@@ -37,6 +37,8 @@ pub(super) struct Context {
     pub(super) unpaid: Unpaid,
     /// A place has entered since the last sweep.
     pub(super) is_busy: bool,
+    /// etcd allows enough operations in a transaction for a sample, as far as is known.
+    pub(super) may_sample: bool,
     pub(super) outputs: Vec<Output>,
     numbers: Arc<KeyNumbers>,
     last_id: u64,
@@ -217,6 +219,7 @@ impl Context {
             credit: Credit::default(),
             unpaid: Unpaid::default(),
             is_busy: false,
+            may_sample: true,
             outputs: Vec::new(),
             numbers,
             last_id: 0,

@@ -3,6 +3,8 @@
 //! No transaction sorts or filters by create revision: every member would read the whole queue while all other writes
 //! wait.
 
+use std::ops::Range;
+
 use etcd_client::{
     Compare, CompareOp, DeleteResponse, GetOptions, GetResponse, KeyValue, PutOptions, ResponseHeader, SortOrder,
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
@@ -153,16 +155,20 @@ impl Request {
             EnterMode::WithoutList => vec![put],
             EnterMode::Listing(limit) => vec![self.list(limit), put],
             EnterMode::ListingUnlessLong(limit) => {
-                vec![TxnOp::txn(Txn::new().when([self.sample_is_empty()]).and_then([self.list(limit)])), put]
+                vec![TxnOp::txn(Txn::new().when(self.looks_long()).or_else([self.list(limit)])), put]
             }
             // The condition has read the same keys.
             EnterMode::IfNoneAfter(_) => vec![self.list(ALL), put],
         }
     }
 
-    fn sample_is_empty(&self) -> Compare {
-        let sample = self.name.sample(self.config.lease);
-        Compare::create_revision(sample.start, CompareOp::Equal, 0).with_range(sample.end)
+    /// Each quarter of the session's part has a key. That is so in every second queue of 1,000 sessions, and in one of
+    /// 90,000 with 32. etcd stops at the first empty quarter.
+    fn looks_long(&self) -> Vec<Compare> {
+        let has_key = |quarter: Range<Vec<u8>>| {
+            Compare::create_revision(quarter.start, CompareOp::Greater, 0).with_range(quarter.end)
+        };
+        self.name.quarters(self.config.lease).into_iter().take(self.config.limits.quarters).map(has_key).collect()
     }
 
     fn list(&self, limit: usize) -> TxnOp {

@@ -130,13 +130,15 @@ fn requests_under_different_leases_share_no_transaction() {
     assert!(world.apply(Share(0, None)).is_none());
 }
 
-/// The leases of the second and the fourth session begin with 104 and 100.
+/// The leases of the fourth and the second session begin with 100 and 104. So they fill two quarters of their part.
 #[test]
-fn a_place_that_meets_a_key_in_its_sample_lists_parts_and_counts_nothing() {
-    let mut world =
-        World::new(Plan { limits: Limits { long: 2, ..Limits::USUAL }, ..Plan::calm(&[Rule::MUTEX; 4], 4) });
-    play(&mut world, &[Acquire(1, Wait), Advance(0), Advance(0), Acquire(3, Wait), Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
+fn a_place_lists_parts_and_counts_nothing_if_each_quarter_of_its_sample_has_a_key() {
+    for (quarters, looks_long) in [(1, true), (2, false)] {
+        let limits = Limits { long: 2, quarters, ..Limits::USUAL };
+        let mut world = World::new(Plan { limits, ..Plan::calm(&[Rule::MUTEX; 4], 4) });
+        play(&mut world, &[Acquire(3, Wait), Advance(0), Advance(0), Acquire(1, Wait), Advance(0), Advance(0)]);
+        assert_eq!(matches!(sent(&world)[..], [Op::ListPart(..)]), looks_long);
+    }
 }
 
 #[test]

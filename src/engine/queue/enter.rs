@@ -79,9 +79,7 @@ impl Queue {
                 Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
                 Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
-                // The session has met nobody there, so thousands may be. The sample costs 5 %, and a busy session leaves it
-                // out: no etcd serves thousands of such sessions.
-                Step::Enter if self.facts.length == 0 && !context.is_busy => enter(EnterMode::ListingUnlessLong(limit)),
+                Step::Enter if self.needs_sample(context) => enter(EnterMode::ListingUnlessLong(limit)),
                 Step::Enter => enter(EnterMode::Listing(limit)),
                 Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },
@@ -166,7 +164,7 @@ impl Queue {
             }
         }
         let Some(listing) = listing else {
-            // The sample had a key, or an earlier request has created the key, and that answer is missing.
+            // The sample says that the queue is long. Or an earlier request has created the key, and that answer is missing.
             self.facts.length_is_doubted |= has_asked_for_list;
             return;
         };

@@ -14,7 +14,7 @@
 //!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then reads only
 //!    the older keys. For the same reason it probes, however short the queue seems.
 //! 6. The list in [`Op::Enter`] makes etcd count all keys while other writes wait, and before etcd 3.7 also the renewals. So
-//!    a place that does not know the queue leaves that list out if a small sample of the queue has a key.
+//!    a place that does not know the queue leaves that list out if a small sample says that the queue is long.
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
@@ -29,6 +29,12 @@ const RESERVE_OF_WHOLE: usize = 16;
 impl Queue {
     pub(super) fn is_long(&self, context: &Context) -> bool {
         self.facts.length_is_doubted || self.facts.length > context.config.limits.long
+    }
+
+    /// The session has met nobody here, so thousands may be. The sample costs 5 %, and a busy session leaves it out: no
+    /// etcd serves thousands of such sessions.
+    pub(super) fn needs_sample(&self, context: &Context) -> bool {
+        self.facts.length == 0 && !context.is_busy && context.may_sample
     }
 
     /// Returns whether a list of all keys has reached up to a place.

@@ -100,6 +100,10 @@ impl Core {
             }
             return reply;
         }
+        if error.has_too_many_operations() && bundle.has_sample() {
+            self.report(|running| running.engine.stop_sampling());
+            return bundle.fail(Failure::Again);
+        }
         for request in &bundle.requests()[1..] {
             self.pass_on(request, failure, error.again());
         }
