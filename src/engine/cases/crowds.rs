@@ -1,7 +1,7 @@
 //! Stories of long queues, of the budget, and of shared transactions.
 
 use super::*;
-use crate::engine::messages::EnterMode::ListingUnlessLong;
+use crate::engine::messages::EnterMode::{self, ListingUnlessLong};
 use crate::engine::messages::Selection;
 
 /// Each task has a session, and a queue of three keys is long.
@@ -151,4 +151,13 @@ fn only_a_session_that_was_idle_takes_a_sample() {
     assert!(!takes_sample(&world));
     play(&mut world, &[Advance(0), Advance(0), Sweep(0), Acquire(1, Wait)]);
     assert!(takes_sample(&world));
+}
+
+/// Without its list, it would need three more requests to find out that there is room.
+#[test]
+fn a_semaphore_with_room_for_a_long_queue_takes_no_sample() {
+    const PERMIT: Rule = Rule::semaphore(3, 1);
+    let mut world = World::new(long(&[PERMIT]));
+    play(&mut world, &[Acquire(0, Wait)]);
+    assert!(matches!(sent(&world)[..], [Op::Enter { mode: EnterMode::Listing(_), .. }]));
 }

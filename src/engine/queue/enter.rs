@@ -79,7 +79,7 @@ impl Queue {
                 Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
                 Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
-                Step::Enter if self.needs_sample(context) => enter(EnterMode::ListingUnlessLong(limit)),
+                Step::Enter if self.needs_sample(context, place.rule) => enter(EnterMode::ListingUnlessLong(limit)),
                 Step::Enter => enter(EnterMode::Listing(limit)),
                 Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },

@@ -20,6 +20,7 @@ use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
 use crate::engine::line::{Absence, Span};
 use crate::engine::messages::{Cause, Listed, Listing, Op, PlaceId, Selection};
+use crate::engine::rule::Rule;
 use crate::name::{Key, Revision};
 
 /// A list returns so many times more keys than a short queue needs. Then it is not repeated if some waiters give up.
@@ -32,9 +33,10 @@ impl Queue {
     }
 
     /// The session has met nobody here, so thousands may be. The sample costs 5 %, and a busy session leaves it out: no
-    /// etcd serves thousands of such sessions.
-    pub(super) fn needs_sample(&self, context: &Context) -> bool {
-        self.facts.length == 0 && !context.is_busy && context.may_sample
+    /// etcd serves thousands of such sessions. A large semaphore needs its list, since a long queue may leave it room.
+    pub(super) fn needs_sample(&self, context: &Context, rule: Rule) -> bool {
+        let is_large = rule.permits as usize > context.config.limits.long;
+        self.facts.length == 0 && !context.is_busy && !is_large && context.may_sample
     }
 
     /// Returns whether a list of all keys has reached up to a place.
