@@ -11,9 +11,6 @@ use super::sim::event::Event::{self, *};
 use super::sim::plan::Plan;
 use super::sim::world::World;
 
-/// The first session opens its stream again while no list is on its way. A list that is lost would make its queue long.
-const REOPEN: [Event; 5] = [Mend(0), Spend(0), Fail(0, Failure::Again), Mend(0), Earn(0)];
-
 /// All tasks have queued in their order, and the first holds.
 fn queued(plan: Plan) -> World {
     let mut world = World::new(plan);
@@ -141,9 +138,7 @@ fn an_earlier_key_that_a_rewind_brings_back_is_not_left_behind() {
     world.calm_down();
     play(&mut world, &[Acquire(0, Wait)]);
     world.calm_down();
-    play(&mut world, &[RestoreAhead]);
-    play(&mut world, &REOPEN);
-    world.replay(&[Mend(0)]);
+    world.replay(&[RestoreAhead, Mend(0), Mend(0), Mend(0)]);
 }
 
 /// In a list without values, etcd 3.7 does not say that the key before the candidate is on its own lease.
@@ -252,8 +247,7 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 1));
     play(&mut world, &[Save, Release(1, AtOnce)]);
     world.calm_down();
-    play(&mut world, &[RestoreAhead]);
-    play(&mut world, &REOPEN);
+    play(&mut world, &[RestoreAhead, Mend(0), Mend(0), Advance(0), Advance(0)]);
     play(&mut world, &[Watch(0, 0, 0), Watch(0, 0, 0), Advance(0)]);
     play(&mut world, &[Release(3, AtOnce), Advance(1), Advance(1), Acquire(1, Wait), Advance(0), Release(0, AtOnce)]);
     assert!(!world.holds(2));

@@ -16,6 +16,13 @@ fn a_waiter_far_back_lists_a_part_after_a_break() {
     assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
 }
 
+#[test]
+fn a_list_that_a_break_has_cut_off_leaves_a_short_queue_short() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
+    play(&mut world, &[Break(1), Mend(1), Break(1), Mend(1)]);
+    assert!(matches!(sent(&world)[..], [_, .., Op::List(_)]), "{:?}", sent(&world));
+}
+
 /// The lost answer had the length of the queue. The line still has the key of the former holder.
 #[test]
 fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
