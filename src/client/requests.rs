@@ -1,6 +1,6 @@
 //! Calls to etcd with a time limit, and reads that are repeated if that may help.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -250,7 +250,13 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => self.recover(error).await?,
             };
-            let is_paid = self.pay_repeat_until(&mut delays, until).await;
+            // Another request may still be answered.
+            let mut replies = answers.by_ref().filter_map(|answer| ready(answer.ok()));
+            let is_paid = tokio::select! {
+                biased;
+                Some(reply) = replies.next() => return Ok(reply),
+                is_paid = self.pay_repeat_until(&mut delays, until) => is_paid,
+            };
             if !is_paid {
                 return Err(self.failed(error));
             }

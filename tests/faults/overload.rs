@@ -84,3 +84,23 @@ async fn all_waiters_go_on_soon_after_a_long_silence() -> TestResult {
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_answer_counts_while_the_read_waits_for_credit() -> TestResult {
+    const ONE_WAY: Duration = Duration::from_secs(2);
+    let etcd = FakeEtcd::new();
+    let mutex = etcd.session(LONG).await?.mutex("name");
+    etcd.latency(ONE_WAY);
+    let begun = Instant::now();
+    let overload = async {
+        sleep(ONE_WAY + Duration::from_millis(100)).await;
+        etcd.latency(Duration::ZERO);
+        for _ in 0..20 {
+            etcd.fail_next(8, "etcdserver: too many requests");
+        }
+    };
+    let (queue, ()) = tokio::join!(mutex.queue(), overload);
+    assert!(queue?.is_empty());
+    assert_eq!(begun.elapsed(), 2 * ONE_WAY);
+    Ok(())
+}
