@@ -1,6 +1,6 @@
 //! What the etcd in memory costs, in processor time of the test's thread, which does all the work.
 //!
-//! That time grows if other programs share the processor's caches, so `scripts/test` runs nothing beside this file.
+//! The unit is a bare read from the same etcd, since machines differ. `scripts/test` runs nothing beside this file.
 
 use std::time::Duration;
 
@@ -11,12 +11,20 @@ use tokio::time::sleep;
 
 const TTL: Duration = Duration::from_secs(10);
 
-/// For either, without optimisation.
-const MOST: Duration = Duration::from_secs(3);
-
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec.try_into().expect("no negative time"), time.tv_nsec.try_into().expect("below a second"))
+}
+
+/// Returns how many bare reads take this time.
+async fn in_reads(etcd: &FakeEtcd, time: Duration) -> Result<f64> {
+    const READS: u32 = 1_000;
+    let mut client = etcd.client().await?;
+    let begun = processor_time();
+    for _ in 0..READS {
+        client.get("key", None).await?;
+    }
+    Ok(time.div_duration_f64((processor_time() - begun) / READS))
 }
 
 #[tokio::test(start_paused = true)]
@@ -27,8 +35,9 @@ async fn thousands_of_renewals_take_little() -> Result<()> {
     // Each session renews its lease six times per TTL.
     sleep(180 * TTL).await;
     let took = processor_time() - begun;
-    println!("3,240 renewals took {took:?}");
-    assert!(took < MOST, "{took:?}");
+    let reads = in_reads(&etcd, took / 3_240).await?;
+    println!("3,240 renewals took {took:?}, each as long as {reads:.1} reads");
+    assert!(reads < 8.0, "{reads}");
     assert!(sessions.iter().all(|session| session.health().borrow().is_safe()));
     Ok(())
 }
@@ -43,7 +52,8 @@ async fn a_thousand_turns_take_little() -> Result<()> {
         mutex.lock().await?.unlock().await?;
     }
     let took = processor_time() - begun;
-    println!("1,000 turns took {took:?}");
-    assert!(took < MOST, "{took:?}");
+    let reads = in_reads(&etcd, took / 1_000).await?;
+    println!("1,000 turns took {took:?}, each as long as {reads:.1} reads");
+    assert!(reads < 12.0, "{reads}");
     Ok(())
 }
