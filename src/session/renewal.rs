@@ -110,8 +110,12 @@ async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
                 });
             }
         }
+        let pause = async {
+            core.budget.give_way().await;
+            core.pay_repeat(&mut delays).await;
+        };
         tokio::select! {
-            () = core.pay_repeat(&mut delays) => {}
+            () = pause => {}
             () = core.closing.cancelled() => return None,
         }
     }

@@ -1,7 +1,9 @@
 //! While etcd is slow, a session does not add to its load with copies and repeats.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::common::mesh::{Fate, Mesh, Says};
 use crate::common::proxy::Mode;
 use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
 use futures_util::future::try_join_all;
@@ -9,9 +11,12 @@ use tenure::Session;
 use tenure::etcd_client::Client;
 use tenure::testing::FakeEtcd;
 use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 /// Long enough for two copies of a read.
 const SLOW: Duration = Duration::from_millis(1_600);
+
+const OVERLOAD: &str = "etcdserver: too many requests";
 
 async fn handled(world: &World, method: &str) -> f64 {
     world.metric("grpc_server_handled_total", &format!(r#"grpc_method="{method}""#)).await
@@ -63,6 +68,37 @@ async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestRe
     .await
 }
 
+/// If thousands of sessions ask again at once, and revoke what they may have got, etcd never recovers.
+#[tokio::test]
+async fn a_session_without_a_lease_gives_way_to_an_overloaded_etcd() -> TestResult {
+    const REFUSALS: usize = 3;
+    on_etcd(async |world: &World| {
+        let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+        let client = Client::connect([&mesh.endpoint], Some(tenure::connect_options())).await?;
+        let session = Session::builder(client).ttl(Duration::from_secs(2)).open().await?;
+        let lease = session.lease_id();
+        let (note, noted) = mpsc::channel();
+        let mut grants = 0;
+        mesh.follow(move |path| {
+            if path.ends_with("/LeaseGrant") {
+                grants += 1;
+                let _ = note.send(Instant::now());
+            }
+            let is_refused = grants <= REFUSALS && (path.ends_with("/LeaseGrant") || path.contains(".KV/"));
+            is_refused.then_some((Says::Status(Code::ResourceExhausted, OVERLOAD), Fate::Dropped))
+        });
+        world.client().lease_revoke(lease).await?;
+        until("it has a new lease", async || session.lease_id() != lease).await;
+
+        let asked: Vec<_> = noted.try_iter().take(REFUSALS + 1).collect();
+        // A quarter of the TTL for each refusal.
+        assert!(asked[REFUSALS] - asked[0] >= Duration::from_millis(1_500), "{asked:?}");
+        assert_eq!(handled(world, "LeaseRevoke").await, 1.0, "only the test revokes");
+        Ok(session.close().await?)
+    })
+    .await
+}
+
 /// The budget is used up by then.
 #[tokio::test(start_paused = true)]
 async fn all_waiters_go_on_soon_after_a_long_silence() -> TestResult {
@@ -96,7 +132,7 @@ async fn a_slow_answer_counts_while_the_read_waits_for_credit() -> TestResult {
         sleep(ONE_WAY + Duration::from_millis(100)).await;
         etcd.latency(Duration::ZERO);
         for _ in 0..20 {
-            etcd.fail_next(8, "etcdserver: too many requests");
+            etcd.fail_next(8, OVERLOAD);
         }
     };
     let (queue, ()) = tokio::join!(mutex.queue(), overload);
