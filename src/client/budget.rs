@@ -7,8 +7,8 @@
 //! 4. Time earns one unit in each period. While etcd is slow, a period is as long as the time limit of a call. So a session
 //!    then has about one extra request on its way, and learns from it when etcd is back.
 //! 5. First tries, deletions, and the streams for renewals and watches do not use the budget.
-//! 6. One request for each session is still too much if an overload has cost thousands their leases. So a session whose
-//!    request for a new lease has met the overload [gives way](Budget::give_way), the longer the overload has lasted.
+//! 6. One request for each session is still too much if an overload has cost thousands their leases. So a session without
+//!    a lease [gives way](Budget::give_way) between its requests, the longer the overload has lasted.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -132,7 +132,7 @@ impl Budget {
         }
     }
 
-    /// Returns for how long etcd has been overloaded, if a call has just shown that it still is.
+    /// Returns the time since the first sign of an overload, if a call has just shown another.
     pub(crate) fn overload(&self) -> Option<Duration> {
         let signs = lock(&self.balance).overload.clone()?;
         (signs.end.elapsed() <= self.slow_period).then(|| signs.start.elapsed())

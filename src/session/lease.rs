@@ -181,10 +181,6 @@ impl Drop for Lease {
         let closing = self.revoker.closing.clone();
         let id = self.id;
         let may_have_keys = self.fence() != 0;
-        if !may_have_keys && requests.budget.overload().is_some() {
-            // It is in nobody's way until it expires.
-            return;
-        }
         self.revoker.runtime.spawn(async move {
             if !may_have_keys {
                 let _ = requests.call(requests.client.lease_client().revoke(id)).await;

@@ -188,8 +188,12 @@ impl Renewer {
         match fenced {
             Ok(revision) => lease.learn_fence(revision),
             Err(error) => {
-                // Dropping the lease revokes it.
-                lease.end(Loss::Expired);
+                // Dropping a lease that has ended revokes it. After a loss, an overloaded etcd is spared that: the lease is in
+                // nobody's way until it expires.
+                let gives_way = core.lease_id() != 0 && core.budget.overload().is_some();
+                if !gives_way {
+                    lease.end(Loss::Expired);
+                }
                 return Err(error);
             }
         }

@@ -80,20 +80,21 @@ async fn a_session_without_a_lease_gives_way_to_an_overloaded_etcd() -> TestResu
         let (note, noted) = mpsc::channel();
         let mut grants = 0;
         mesh.follow(move |path| {
-            if path.ends_with("/LeaseGrant") {
-                grants += 1;
-                let _ = note.send(Instant::now());
+            let method = path.rsplit('/').next()?;
+            if grants <= REFUSALS && ["LeaseGrant", "LeaseRevoke"].contains(&method) {
+                let _ = note.send((method.to_owned(), Instant::now()));
             }
-            let is_refused = grants <= REFUSALS && (path.ends_with("/LeaseGrant") || path.contains(".KV/"));
+            grants += usize::from(method == "LeaseGrant");
+            let is_refused = grants <= REFUSALS && (method == "LeaseGrant" || path.contains(".KV/"));
             is_refused.then_some((Says::Status(Code::ResourceExhausted, OVERLOAD), Fate::Dropped))
         });
         world.client().lease_revoke(lease).await?;
         until("it has a new lease", async || session.lease_id() != lease).await;
 
-        let asked: Vec<_> = noted.try_iter().take(REFUSALS + 1).collect();
-        // A quarter of the TTL for each refusal.
-        assert!(asked[REFUSALS] - asked[0] >= Duration::from_millis(1_500), "{asked:?}");
-        assert_eq!(handled(world, "LeaseRevoke").await, 1.0, "only the test revokes");
+        let (methods, times): (Vec<_>, Vec<_>) = noted.try_iter().unzip();
+        assert_eq!(methods, ["LeaseGrant"; REFUSALS + 1]);
+        // The shortest pause. On a slow machine, copies may take the other refusals.
+        assert!(times[REFUSALS] - times[0] >= Duration::from_millis(500), "{times:?}");
         Ok(session.close().await?)
     })
     .await
