@@ -21,9 +21,9 @@
 
 mod etcd;
 pub(super) mod event;
-mod parts;
 pub(super) mod plan;
 mod promises;
+mod reads;
 mod run;
 mod schedule;
 mod shared;

@@ -1,20 +1,18 @@
 //! Everything that a run consists of, and what the outputs of the engines do to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
 use super::etcd;
-use super::parts::SimPart;
 use super::plan::Plan;
 use super::promises::Ledger;
+use super::reads::SimPart;
 use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
 use crate::engine::credit::Credit;
-use crate::engine::messages::{
-    End, EngineConfig, Limits, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish,
-};
+use crate::engine::messages::{End, EngineConfig, Limits, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish};
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
 use crate::name::{Key, KeyNumbers, Name, Revision, fence_key};
@@ -63,6 +61,8 @@ pub(super) struct SimSession {
     pub(super) is_unaware: bool,
     /// Reads since it heard anything else.
     pub(super) idle_reads: u32,
+    /// The keys that it has ever asked for in a probe.
+    pub(super) probed: BTreeSet<Key>,
     /// The last part that it has asked for. It is forgotten if a place enters or the stream breaks.
     pub(super) part: Option<SimPart>,
     pub(super) credit: Credit,
@@ -279,13 +279,8 @@ impl World {
         let session = &mut self.sessions[s];
         match output {
             Output::Send(request) => {
-                let is_read = matches!(request.op, Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_));
-                session.idle_reads += u32::from(is_read);
-                assert!(
-                    session.idle_reads < 16 || session.stream.state != StreamState::Open,
-                    "session {s} reads again and again"
-                );
                 let sent = session.history;
+                self.count_read(s, &request);
                 self.check_read(s, &request);
                 self.packets.push(Packet { session: s, request, sent, reply: None });
             }

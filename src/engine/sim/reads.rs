@@ -1,5 +1,6 @@
-//! The second half of promise 6: no place lists all keys while the keys of its part leave no room.
+//! Promise 6: no session reads again and again, and no place lists all keys while the keys of its part leave no room.
 
+use super::stream::StreamState;
 use super::world::World;
 use crate::engine::messages::{Listed, Op, PlaceId, Reply, Request, RequestId};
 use crate::testing::fake::store::Record;
@@ -12,6 +13,20 @@ pub(super) enum SimPart {
 }
 
 impl World {
+    /// A probe of a new key does not count: the simulator's probes are so short that many keys take many of them.
+    pub(super) fn count_read(&mut self, s: usize, request: &Request) {
+        let session = &mut self.sessions[s];
+        match &request.op {
+            Op::Probe(keys) if keys.iter().any(|key| !session.probed.contains(key)) => {
+                session.probed.extend(keys.iter().cloned());
+            }
+            Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => session.idle_reads += 1,
+            _ => {}
+        }
+        let is_frugal = session.idle_reads < 16 || session.stream.state != StreamState::Open;
+        assert!(is_frugal, "session {s} reads again and again");
+    }
+
     /// A session sends a request.
     pub(super) fn check_read(&mut self, s: usize, request: &Request) {
         // A copy was decided on earlier, when the session knew less.
