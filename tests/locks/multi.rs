@@ -87,7 +87,7 @@ async fn a_try_that_fails_gives_all_back() -> TestResult {
         for _ in 0..3 {
             assert!(one.try_lock_all(["a", "b", "c"]).await?.is_none());
             equals("keys", 0, async || world.keys("a/").await.len()).await;
-            assert!(world.keys("c/").await.is_empty());
+            equals("keys", 0, async || world.keys("c/").await.len()).await;
             assert!(one.try_lock_all_for(["a", "b", "c"], Duration::from_millis(20)).await?.is_none());
             equals("keys", 0, async || world.keys("a/").await.len()).await;
             equals("keys", 1, async || world.keys("b/").await.len()).await;
