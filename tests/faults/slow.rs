@@ -68,6 +68,24 @@ async fn answers_may_take_half_of_the_ttl_on_a_new_stream() -> TestResult {
     Ok(())
 }
 
+/// With the default TTL, an outage of four seconds leaves one second. The search for a real etcd can take the other half.
+#[tokio::test(start_paused = true)]
+async fn a_session_renews_within_half_a_second_after_an_outage() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let mut sessions = Vec::new();
+    for _ in 0..200 {
+        sessions.push(etcd.session(Duration::from_secs(10)).await?);
+    }
+    etcd.kill();
+    sleep(OUTAGE).await;
+    let deadlines: Vec<_> = sessions.iter().map(Session::deadline).collect();
+    etcd.restart();
+    sleep(Duration::from_millis(510)).await;
+    let late = sessions.iter().zip(deadlines).filter(|(session, old)| session.deadline() == *old);
+    assert_eq!(late.count(), 0);
+    Ok(())
+}
+
 /// With the default TTL. The outage begins in another moment between two renewals for each leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn four_seconds_without_etcd_end_nothing() -> TestResult {

@@ -32,6 +32,12 @@ pub(crate) fn silence(sent: Moment, ttl: Duration, streams: usize) -> Option<Mom
     }
 }
 
+/// Returns the longest pause after a stream has broken, without its random part of the same length. The next stream can still get
+/// the error of a search for etcd that is half a second old. With the default TTL, all this has to take less than a second.
+pub(crate) fn pause(ttl: Duration) -> Duration {
+    ttl / 40
+}
+
 /// Returns how long the first answer on a new stream may take. Answers that take half of the TTL are good enough.
 pub(crate) fn patience(ttl: Duration) -> Duration {
     ttl.mul_f64(0.55)

@@ -37,7 +37,7 @@ enum StreamEnd {
 
 /// Renews a lease until it is lost.
 pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> Loss {
-    let mut pauses = retry::delays_up_to(lease.ttl / 20);
+    let mut pauses = retry::delays_up_to(times::pause(lease.ttl));
     let mut streams = vec![stream(core, requests, lease, failure).boxed()];
     loop {
         let silence = times::silence(lease.sent(), lease.ttl, streams.len());
