@@ -5,6 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header::CONTENT_TYPE};
@@ -25,6 +26,9 @@ use tower::ServiceExt as _;
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
+
+/// A session copies a read that has no answer after 300 ms, as happens on a busy machine. The first can arrive late, too.
+const COPY_AFTER: Duration = Duration::from_millis(200);
 
 /// What Envoy 1.40 answers if its member goes away, before or after it has got the request.
 pub(crate) const ENVOY: Says = Says::Status(
@@ -66,14 +70,15 @@ pub(crate) struct Mesh {
 struct Sidecar {
     member: Channel,
     plan: Mutex<Plan>,
-    ranges: Mutex<Vec<Range<Vec<u8>>>>,
+    /// All reads, and when each arrived.
+    reads: Mutex<Vec<(PbRangeRequest, Instant)>>,
 }
 
 impl Mesh {
     /// Starts a proxy that passes everything on to `member`.
     pub(crate) async fn start(member: &str) -> io::Result<Self> {
         let member = Channel::from_shared(format!("http://{member}")).map_err(io::Error::other)?.connect_lazy();
-        let sidecar = Arc::new(Sidecar { member, plan: Mutex::new(Box::new(|_| None)), ranges: Mutex::default() });
+        let sidecar = Arc::new(Sidecar { member, plan: Mutex::new(Box::new(|_| None)), reads: Mutex::default() });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let endpoint = listener.local_addr()?.to_string();
         let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
@@ -86,9 +91,12 @@ impl Mesh {
         *self.sidecar.plan.lock().expect("no plan panics") = Box::new(plan);
     }
 
-    /// Returns the ranges of all reads so far, apart from those in transactions.
+    /// Returns the ranges of all reads so far, apart from copies and from those in transactions.
     pub(crate) fn ranges(&self) -> Vec<Range<Vec<u8>>> {
-        self.sidecar.ranges.lock().expect("nobody panics").clone()
+        let reads = self.sidecar.reads.lock().expect("nobody panics");
+        let is_copy = |read, at| reads.iter().any(|(other, earlier)| other == read && *earlier + COPY_AFTER <= at);
+        let firsts = reads.iter().filter(|(read, at)| !is_copy(read, *at));
+        firsts.map(|(read, _)| read.key.clone()..read.range_end.clone()).collect()
     }
 
     pub(crate) fn answer_next_txn(&self, says: Says, fate: Fate) {
@@ -98,7 +106,7 @@ impl Mesh {
 }
 
 async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Response {
-    let request = if request.uri().path() == RANGE { note_range(&sidecar, request).await } else { request };
+    let request = if request.uri().path() == RANGE { note_read(&sidecar, request).await } else { request };
     let planned = (sidecar.plan.lock().expect("no plan panics"))(request.uri().path());
     let member = sidecar.member.clone();
     let Some((says, fate)) = planned else {
@@ -122,12 +130,12 @@ async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Respons
     says.response()
 }
 
-async fn note_range(sidecar: &Sidecar, request: Request) -> Request {
+async fn note_read(sidecar: &Sidecar, request: Request) -> Request {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     // gRPC puts five bytes before each message.
     if let Some(Ok(read)) = body.get(5..).map(PbRangeRequest::decode) {
-        sidecar.ranges.lock().expect("nobody panics").push(read.key..read.range_end);
+        sidecar.reads.lock().expect("nobody panics").push((read, Instant::now()));
     }
     Request::from_parts(head, body.into())
 }

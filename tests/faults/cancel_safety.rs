@@ -338,7 +338,7 @@ async fn several_locks_dropped_when_the_one_is_free_give_back_all() -> TestResul
                 let guard = holding.mutex("b").lock().await?;
                 let mut future = ByHand::new(acquire(session.clone()));
                 future.poll_until_queued(world, "b/", 2).await;
-                assert_eq!(standing(world).await, [1, 2, 0], "{case}");
+                equals(&case, [1, 2, 0], async || standing(world).await).await;
                 let mut next = other.mutex("b").enqueue().await?;
                 guard.unlock().await?;
                 let progress = future.poll(polls, drops).await;

@@ -27,7 +27,13 @@ async fn slow_answers_bring_about_ten_copies_and_then_none() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let mutex = detour.session().await?.mutex("name");
-        let mut before = world.settled_requests(1.0).await;
+        world.settled_requests(1.0).await;
+        until("a prompt answer has filled the budget", async || {
+            let asked = Instant::now();
+            mutex.queue().await.is_ok() && asked.elapsed() < Duration::from_millis(100)
+        })
+        .await;
+        let mut before = world.quiet_requests().await;
         detour.link.set(Mode::LateAnswers(SLOW));
         // The copies that the budget has, and the time that pays for one more.
         for (copies, period) in [(10, Duration::from_millis(500)), (0, Duration::from_secs(5))] {

@@ -1,8 +1,6 @@
 //! What is too large for etcd is refused at once, and whatever etcd has stored can be read.
 
-use std::time::Duration;
-
-use crate::common::{self, TestResult, World, on_etcd, soon, until};
+use crate::common::{self, LONG, TestResult, World, on_etcd, soon, until};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tenure::{Error, Observation};
 use tokio_stream::StreamExt as _;
@@ -31,7 +29,7 @@ async fn a_proposal_that_is_too_large_is_an_error_at_once() -> TestResult {
             for error in [
                 soon("an answer", election.campaign(value())).await.unwrap_err(),
                 soon("an answer", election.try_campaign(value())).await.unwrap_err(),
-                soon("an answer", election.try_campaign_for(value(), Duration::from_secs(1))).await.unwrap_err(),
+                soon("an answer", election.try_campaign_for(value(), LONG)).await.unwrap_err(),
                 soon("an answer", election.enqueue(value())).await.unwrap_err(),
             ] {
                 refusal(&error, size);

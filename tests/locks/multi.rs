@@ -91,6 +91,7 @@ async fn a_try_that_fails_gives_all_back() -> TestResult {
             assert!(one.try_lock_all_for(["a", "b", "c"], Duration::from_millis(20)).await?.is_none());
             equals("keys", 0, async || world.keys("a/").await.len()).await;
             equals("keys", 1, async || world.keys("b/").await.len()).await;
+            equals("keys", 0, async || world.keys("c/").await.len()).await;
         }
         guard.unlock().await?;
         let guards = one.try_lock_all(["c", "b", "a"]).await?.expect("all are free");
