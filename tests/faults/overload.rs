@@ -51,6 +51,31 @@ async fn slow_answers_bring_about_ten_copies_and_then_none() -> TestResult {
     .await
 }
 
+/// Late answers have made the session ask on a second stream, which etcd refuses.
+#[tokio::test(start_paused = true)]
+async fn a_session_asks_for_no_second_stream_while_the_first_renews_in_time() -> TestResult {
+    let (etcd, ttl) = (FakeEtcd::new(), Duration::from_secs(10));
+    let session = etcd.session(ttl).await?;
+    sleep(ttl).await;
+    for _ in 0..200 {
+        etcd.fail_next(8, OVERLOAD);
+    }
+    etcd.latency(ttl / 10);
+    sleep(ttl).await;
+    etcd.latency(Duration::ZERO);
+    sleep(10 * ttl).await;
+
+    assert!(session.health().borrow().is_safe());
+    let mut client = etcd.client().await?;
+    let mut refusals_left = 0;
+    while client.get("key", None).await.is_err() {
+        refusals_left += 1;
+    }
+    // The reads that test the watch stream and their repeats take about 35. A stream that is tried again takes them all.
+    assert!(refusals_left >= 150, "{refusals_left} of 200 refusals are left");
+    Ok(())
+}
+
 /// Each attempt that fails revokes the lease that it may have got.
 #[tokio::test]
 async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestResult {

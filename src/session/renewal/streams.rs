@@ -4,7 +4,7 @@
 //!    reply acknowledges the oldest one that has none, however late it comes. Only behind `grpc-proxy`, one renewal of the
 //!    proxy's answers all that it was asked.
 //! 2. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
-//! 3. A stream ends when another one is ahead of it.
+//! 3. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
 
 use std::collections::VecDeque;
 
@@ -57,6 +57,8 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
                 failure.set(Some(why));
                 if renewed {
                     pauses.reset();
+                } else if !needs_another(lease, streams.len()) {
+                    continue;
                 }
                 let pause = pauses.next();
                 let again: BoxFuture<'_, StreamEnd> = Box::pin(async move {
@@ -66,12 +68,15 @@ pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failu
                 streams.push(again);
             }
             Some(StreamEnd::Overtaken) => {}
-            None if silence.is_some_and(|silence| silence <= Moment::now()) => {
-                streams.push(stream(core, requests, lease, failure).boxed())
-            }
+            None if needs_another(lease, streams.len()) => streams.push(stream(core, requests, lease, failure).boxed()),
             None => {}
         }
     }
+}
+
+/// Returns whether so many streams are too few, because they have been silent for too long.
+fn needs_another(lease: &Lease, streams: usize) -> bool {
+    streams == 0 || times::silence(lease.sent(), lease.ttl, streams).is_some_and(|silence| silence <= Moment::now())
 }
 
 async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> StreamEnd {
