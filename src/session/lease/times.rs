@@ -32,8 +32,8 @@ pub(crate) fn silence(sent: Moment, ttl: Duration, streams: usize) -> Option<Mom
     }
 }
 
-/// Returns the longest pause after a stream has broken, without its random part of the same length. The next stream can still get
-/// the error of a search for etcd that is half a second old. With the default TTL, all this has to take less than a second.
+/// Returns the longest pause before a broken stream is opened again. Its random part can double it. The client pauses, too: up to
+/// half a second between two searches for etcd. With the default TTL, both pauses together must stay below a second.
 pub(crate) fn pause(ttl: Duration) -> Duration {
     ttl / 40
 }
