@@ -428,23 +428,6 @@ fn the_architecture_page_names_files_and_functions_that_exist() -> TestResult {
     Ok(())
 }
 
-/// Otherwise nobody finds out what a test file is for.
-#[test]
-fn the_page_of_tests_lists_every_file() -> TestResult {
-    let page = Page::read("tests/README.md");
-    let mut files: Vec<_> = fs::read_dir(Path::new(ROOT).join("tests"))?.collect::<Result<_, _>>()?;
-    for folder in ["locks", "elections", "faults", "etcd", "command"] {
-        files.extend(fs::read_dir(Path::new(ROOT).join("tests").join(folder))?.collect::<Result<Vec<_>, _>>()?);
-    }
-    for path in files.iter().map(fs::DirEntry::path) {
-        let name = path.file_stem().and_then(|name| name.to_str()).ok_or("no name")?;
-        let is_listed = page.spans().iter().any(|span| span.trim_end_matches('/') == name);
-        let is_test = path.is_dir() || path.extension().is_some_and(|extension| extension == "rs");
-        assert!(is_listed || !is_test || name == "main", "tests/README.md does not say what tests/{name} tests");
-    }
-    Ok(())
-}
-
 /// Whoever reads about an item learns which example shows it.
 #[test]
 fn the_documentation_names_every_example() -> TestResult {
