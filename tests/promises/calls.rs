@@ -19,7 +19,7 @@ use crate::stage::Caller;
 pub(crate) type Returned = Result<Box<dyn Debug + Send>>;
 
 pub(crate) struct Call {
-    /// As in `docs/api.txt`.
+    /// As in `tests/interface/api.txt`.
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) start: fn(Arc<Caller>) -> BoxFuture<'static, Returned>,
@@ -233,7 +233,7 @@ const WITHOUT_COLUMN: [(&str, &str); 7] = [
 fn the_table_has_every_public_call_that_waits() {
     let mut public = BTreeSet::new();
     let mut owner = "";
-    for line in include_str!("../../docs/api.txt").lines() {
+    for line in include_str!("../interface/api.txt").lines() {
         if let Some((_, header)) = line.split_once("impl").filter(|_| !line.contains(" fn ")) {
             let mut words = header.split(' ').skip(1).filter(|word| !word.ends_with('>') || word.contains('<'));
             owner = words.next().and_then(|name| name.split('<').next()).unwrap_or_default();
@@ -251,7 +251,7 @@ fn the_table_has_every_public_call_that_waits() {
     let (missing, unknown): (Vec<_>, Vec<_>) =
         public.symmetric_difference(&columns).partition(|name| public.contains(*name));
     assert!(missing.is_empty(), "add these calls to `CALLS`: {missing:?}");
-    assert!(unknown.is_empty(), "docs/api.txt does not have these calls: {unknown:?}");
+    assert!(unknown.is_empty(), "tests/interface/api.txt does not have these calls: {unknown:?}");
 }
 
 impl Caller {
