@@ -53,15 +53,7 @@
 //! | [`Health`], [`Deadline`] | whether the lease is safe, for readiness probes |
 //! | [`Error`], [`Loss`] | what went wrong, and why a hold ended |
 //!
-//! | feature | what it adds |
-//! |---|---|
-//! | `testing` | a real etcd for your tests, which you can pause, kill and restart |
-//! | `fake` | an etcd in memory for your unit tests |
-//! | `metrics` | counters, gauges and histograms, through the `metrics` facade |
-//! | `tls` | TLS for the connection to etcd, with ring |
-//! | `tls-aws-lc` | the same with aws-lc instead. If `tls` is on, too, ring is used |
-//! | `tls-native-roots`, `tls-webpki-roots` | beside one of these two: trusts the root certificates of the system, or those of Mozilla |
-//! | `cli` | the command `tenure` for shell scripts and operators |
+//! Optional [features](guide::choosing#features) add TLS, metrics, an etcd for your tests, and the command `tenure`.
 //!
 //! # What you can rely on
 //!
@@ -91,26 +83,8 @@
 //!
 //! # The guide
 //!
-//! | page | question it answers |
-//! |---|---|
-//! | [`guide::choosing`] | Which call does what I want? |
-//! | [`guide::elections`] | How does a term begin and end, and who leads? |
-//! | [`guide::mistakes`] | Which mistakes does the compiler not find? |
-//! | [`guide::leases`] | What can a lease promise, and in which ways does a hold end? |
-//! | [`guide::fencing`] | How do etcd, SQL databases and object stores refuse late writes? |
-//! | [`guide::errors`] | Which errors are worth a retry? |
-//! | [`guide::outages`] | etcd was away: may I keep my state? |
-//! | [`guide::jobs`] | How does one replica run a job each hour, and what if it fails? |
-//! | [`guide::partitions`] | How do replicas share work that is too much for one leader? |
-//! | [`guide::direct`] | How do I hand a lock over faster than etcd commits? |
-//! | [`guide::connecting`] | How do I name etcd's members, use certificates and passwords, and move a cluster? |
-//! | [`guide::ttl`] | Which TTL should I choose? |
-//! | [`guide::migrating`] | How do I replace Go's `concurrency`, etcd-client's `lock()`, or a Redis lock? |
-//! | [`guide::rolling_in`] | How do I bring the crate into a running service? |
-//! | [`guide::questions`] | Versions of etcd, Windows, Kubernetes, Redis, blocking programs: what about them? |
-//! | [`guide::observability`] | Which spans, warnings and metrics are there? |
-//! | [`guide::testing`] | How do I test my service without an etcd? |
-//! | [`guide::keys`] | What is stored in etcd, and which permissions does a session need? |
+//! Begin with [choosing a call](guide::choosing), then read about [locks](guide::locks) or [elections](guide::elections),
+//! [leases](guide::leases), [fencing](guide::fencing) and [mistakes](guide::mistakes). The [`guide`] lists all pages.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(clippy::disallowed_methods)]
 

@@ -97,7 +97,7 @@ impl Session {
 impl SessionBuilder {
     /// Options for a session that connects by itself, with [`connect_options`]. Its errors name the endpoints.
     ///
-    /// If a member fails or moves, the session [finds another one](crate::guide::questions).
+    /// If a member fails or moves, the session [finds another one](crate::guide::connecting#if-a-member-fails).
     ///
     /// # Examples
     ///
@@ -178,8 +178,9 @@ impl SessionBuilder {
     /// s.
     ///
     /// The TTL is in whole seconds. If it is below etcd's minimum (2 s with etcd's default settings), the session uses
-    /// the minimum. With 10 s, no lock is lost while etcd elects a new leader. [The guide](crate::guide::ttl) helps to
-    /// choose. `cargo run --example storm` shows what the TTL means for very many sessions.
+    /// the minimum. With 10 s, no lock is lost while etcd elects a new leader.
+    /// [The guide](crate::guide::leases#choosing-a-ttl) helps to choose.
+    /// `cargo run --example storm` shows what the TTL means for very many sessions.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self

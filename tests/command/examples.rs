@@ -119,7 +119,7 @@ async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
 
 #[test]
 fn the_guide_shows_the_whole_programs_as_they_are() -> TestResult {
-    for (page, example) in [("choosing", "within"), ("elections", "ready"), ("jobs", "nightly")] {
+    for (page, example) in [("locks", "within"), ("elections", "ready"), ("jobs", "nightly")] {
         let text = fs::read_to_string(format!("{ROOT}/src/guide/{page}.md"))?;
         let source = fs::read_to_string(format!("{ROOT}/examples/{example}.rs"))?;
         let (_comment, code) = source.split_once("\n\n").ok_or("no code")?;
