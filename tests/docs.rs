@@ -239,6 +239,19 @@ fn every_command_line_can_be_typed() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+/// Otherwise only `--help` tells that a flag exists.
+#[cfg(feature = "cli")]
+#[test]
+fn the_page_of_the_command_names_every_flag() {
+    let page = Page::read("docs/command.md");
+    let named: BTreeSet<_> = page.spans().into_iter().flat_map(|span| span.split([' ', '='])).collect();
+    let command = <args::Arguments as clap::CommandFactory>::command();
+    let arguments = command.get_subcommands().chain([&command]).flat_map(clap::Command::get_arguments);
+    let flags = arguments.filter(|argument| !argument.is_hide_set()).filter_map(clap::Arg::get_long);
+    let missing: BTreeSet<_> = flags.filter(|flag| !named.contains(format!("--{flag}").as_str())).collect();
+    assert!(missing.is_empty(), "docs/command.md does not name these flags: {missing:?}");
+}
+
 #[test]
 fn wrong_command_lines_are_found() {
     for line in [

@@ -17,7 +17,8 @@ use crate::session::Session;
 /// the next writer get the lock at once.
 ///
 /// You cannot turn a read lock into a write lock, because two readers that try it would wait for each other. Release
-/// it, and lock again.
+/// it, and lock again. The lock is not re-entrant either: `read` under your own write lock waits for ever, and so does a
+/// second `read` while a writer waits. [The guide](crate::guide::locks#read-write-locks) says what to do instead.
 ///
 /// If this process crashes or loses its connection, others get the lock after the session's
 /// [TTL](crate::SessionBuilder::ttl). To refuse writes that a paused holder sends too late, see

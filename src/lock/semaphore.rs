@@ -16,7 +16,8 @@ use crate::session::Session;
 /// later requests wait behind it, so small requests cannot starve it.
 ///
 /// All users of a name must give the same number of permits, otherwise they get [`Error::CapacityMismatch`]. When
-/// nobody uses the semaphore, you can change the number. Another kind of lock cannot use the name at the same time:
+/// nobody uses the semaphore, you can change the number; for a busy one, see
+/// [the guide](crate::guide::locks#changing-the-number-of-permits). Another kind of lock cannot use the name at the same time:
 /// that is [`Error::KindMismatch`]. If `etcdctl lock` or an election uses it, its keys count as all permits.
 ///
 /// If this process crashes or loses its connection, its permits are free after the session's

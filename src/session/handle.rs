@@ -92,7 +92,10 @@ impl Session {
         }
     }
 
-    /// Returns a channel that always has the present state of the lease.
+    /// Returns a channel with the state of the lease.
+    ///
+    /// The task that renews the lease feeds the channel. If its runtime is stuck, the channel keeps its last value. A
+    /// probe on another thread has to ask [`deadline`](Self::deadline) how much time remains.
     ///
     /// Copy the value, and do not keep its borrow across an `await`: if the health changes meanwhile, the session blocks
     /// a thread until the borrow ends. That stops the renewals, and can deadlock.
