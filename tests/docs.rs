@@ -79,7 +79,7 @@ impl Page {
 fn pages() -> Vec<Page> {
     let mut pages = Page::all("docs");
     assert!(!pages.is_empty());
-    let others = ["README.md", "CONTRIBUTING.md", "SECURITY.md", "tests/README.md", "benches/README.md"];
+    let others = ["README.md", "CONTRIBUTING.md", "SECURITY.md", "benches/README.md"];
     pages.extend(others.map(Page::read));
     pages
 }
