@@ -6,13 +6,15 @@ mod text;
 
 use std::fmt;
 
+use tonic::Status;
+
 pub(crate) use self::call::CallError;
 #[cfg(feature = "fake")]
 pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
     Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, unsent, verdict,
 };
-pub(crate) use self::text::{NO_FULL_ETCD, NO_MEMBER, NO_PORT, explain, explain_tls_options, has_hint};
+pub(crate) use self::text::{NO_FULL_ETCD, NO_MEMBER, NO_PORT, explain, explain_tls_options, system_words};
 use crate::printable::printable;
 
 /// `Result` with this crate's [`enum@Error`].
@@ -23,6 +25,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The text says what happened: `etcd at 127.0.0.1:2379: connection refused`. It names the endpoints if the session
 /// connected by itself, as with [`Session::connect`](crate::Session::connect). Control characters in text from etcd are
 /// escaped. [`source`](std::error::Error::source) returns the error of etcd-client, if there is one.
+/// [`is_transient`](Self::is_transient) says whether another try can help.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Error {
@@ -115,7 +118,10 @@ impl fmt::Display for Error {
         match self {
             Self::Lost(loss) => write!(f, "the hold is lost: {loss}"),
             Self::Closed => write!(f, "the session is closed"),
-            Self::Unknown => write!(f, "the outcome is unknown: etcd did not answer"),
+            Self::Unknown => f.write_str(
+                "the outcome is unknown: etcd did not confirm the request (no answer in time, a proxy's answer, or a full \
+                 database)",
+            ),
             Self::InvalidName { name, reason } => write!(f, "invalid name {name:?}: {reason}"),
             Self::InvalidOption { option, reason } => write!(f, "invalid option `{option}`: {reason}"),
             Self::KindMismatch { stored, asked } => {
@@ -207,6 +213,60 @@ const SOMEWHERE: &str = "etcd: ";
 const MAX_REQUEST: usize = 1_572_864;
 
 impl Error {
+    /// Returns whether a later try can succeed with the same arguments and settings.
+    ///
+    /// | error | transient? |
+    /// |---|---|
+    /// | [`Etcd`](Self::Etcd): etcd is out of reach, has no leader, is overloaded or is full | yes |
+    /// | [`Etcd`](Self::Etcd): a wrong certificate or password, a missing permission, a request that is too large, a server that is no etcd | no |
+    /// | [`Unknown`](Self::Unknown) | yes, but the first try may have taken effect |
+    /// | [`Lost`](Self::Lost) | yes, under a new hold. No after [`Loss::Closed`], [`Loss::Released`] and [`Loss::Refused`] |
+    /// | [`KeyTaken`](Self::KeyTaken) | yes, if the key has a lease |
+    /// | [`NotACandidate`](Self::NotACandidate), [`CannotBeAsked`](Self::CannotBeAsked) | yes: candidates come and go |
+    /// | all others | no |
+    ///
+    /// A name without an address, and a connection that is refused or closed without a reason, are transient. They may mean a
+    /// wrong endpoint, but an etcd that has not started yet looks the same.
+    ///
+    /// # Examples
+    ///
+    /// A service waits for etcd, but ends if its certificate is wrong:
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let endpoints = etcd.endpoints();
+    /// use std::time::Duration;
+    /// use tenure::Session;
+    ///
+    /// let session = loop {
+    ///     match Session::connect(&endpoints).await {
+    ///         Err(error) if error.is_transient() => eprintln!("waiting: {error}"),
+    ///         opened => break opened?,
+    ///     }
+    ///     tokio::time::sleep(Duration::from_secs(1)).await;
+    /// };
+    /// # Ok(session.close().await?)
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Etcd { .. } => self.may_pass() && !self.status().is_some_and(status::shows_wrong_setting),
+            Self::Unknown | Self::NotACandidate { .. } | Self::CannotBeAsked { .. } => true,
+            Self::KeyTaken { lease, .. } => *lease != 0,
+            Self::Lost(Loss::Expired | Loss::Revoked | Loss::Deleted | Loss::Rewound) => true,
+            Self::Lost(Loss::Closed | Loss::Released | Loss::Refused)
+            | Self::Closed
+            | Self::InvalidName { .. }
+            | Self::InvalidOption { .. }
+            | Self::KindMismatch { .. }
+            | Self::CapacityMismatch { .. }
+            | Self::Panicked { .. } => false,
+        }
+    }
+
     /// Returns the error that the user sees for a call that failed.
     pub(crate) fn failed(error: CallError) -> Self {
         match error {
@@ -220,34 +280,64 @@ impl Error {
         Self::Etcd { code, source: message.into(), message: format!("{SOMEWHERE}{}", printable(message)) }
     }
 
-    /// Whether etcd has refused something that it will always refuse.
-    pub(crate) fn is_final(&self) -> bool {
-        matches!(self, Self::Etcd { code, message, .. } if status::meaning(*code, message) == Verdict::Never)
+    /// Returns the error of etcd-client, if there is one. Decisions read this, never the text for people.
+    fn cause(&self) -> Option<&etcd_client::Error> {
+        let Self::Etcd { source, .. } = self else { return None };
+        source.downcast_ref()
     }
 
-    /// Returns whether etcd cannot be reached, is overloaded, has no space or has just made all tokens invalid.
+    fn status(&self) -> Option<&Status> {
+        let etcd_client::Error::GRpcStatus(status) = self.cause()? else { return None };
+        Some(status)
+    }
+
+    /// Returns whether etcd has refused the request with this whole text.
+    fn is_refusal(&self, text: &str) -> bool {
+        self.status().is_some_and(|status| status.message() == text)
+    }
+
+    /// Whether etcd has refused something that it will always refuse.
+    pub(crate) fn is_final(&self) -> bool {
+        match self.cause() {
+            Some(cause) => verdict(cause) == Verdict::Never,
+            None => matches!(self, Self::Etcd { code: code::PERMISSION_DENIED, .. }),
+        }
+    }
+
+    /// Returns whether etcd cannot be reached, is overloaded, has no space or has just made all tokens invalid. A wrong
+    /// certificate counts, since its file can be replaced.
     pub(crate) fn may_pass(&self) -> bool {
-        match self {
-            Self::Unknown | Self::Etcd { code: code::UNAVAILABLE | code::RESOURCE_EXHAUSTED, .. } => true,
-            Self::Etcd { message, .. } => is_stale_token(message),
-            _ => false,
+        match self.cause() {
+            Some(cause) => status::may_pass(cause),
+            None => {
+                matches!(self, Self::Unknown | Self::Etcd { code: code::UNAVAILABLE | code::RESOURCE_EXHAUSTED, .. })
+            }
         }
     }
 
     /// Returns whether etcd does not know the lease that a request has named.
     pub(crate) fn lacks_lease(&self) -> bool {
-        matches!(self, Self::Etcd { code, message, .. } if status::meaning(*code, message) == Verdict::NoLease)
+        self.cause().is_some_and(|cause| verdict(cause) == Verdict::NoLease)
+    }
+
+    /// Returns whether a transaction was longer than etcd allows (`--max-txn-ops`).
+    pub(crate) fn has_too_many_operations(&self) -> bool {
+        self.is_refusal(status::TOO_MANY_OPERATIONS)
+    }
+
+    /// Returns whether the text suggests another setting, such as another scheme.
+    pub(crate) fn has_hint(&self) -> bool {
+        self.status().is_some_and(|status| text::hint(status).is_some())
     }
 
     /// The same refusal, for another caller.
     pub(crate) fn again(&self) -> Self {
         let Self::Etcd { code, message, .. } = self else { return Self::Unknown };
-        Self::Etcd { code: *code, message: message.clone(), source: message.as_str().into() }
-    }
-
-    /// Returns whether a transaction was longer than etcd allows (`--max-txn-ops`).
-    pub(crate) fn has_too_many_operations(&self) -> bool {
-        matches!(self, Self::Etcd { message, .. } if message.contains("too many operations"))
+        let source = match self.status() {
+            Some(status) => etcd_client::Error::GRpcStatus(status.clone()).into(),
+            None => message.as_str().into(),
+        };
+        Self::Etcd { code: *code, message: message.clone(), source }
     }
 
     /// Says where it happened, if that is known and was not said yet.
@@ -263,10 +353,10 @@ impl Error {
 
     /// Says how large the value was that was sent: etcd's own refusal of a large request names no size.
     pub(crate) fn with_size(mut self, value: usize) -> Self {
-        if let Self::Etcd { message, .. } = &mut self
-            && let Some(place) = message.strip_suffix("etcdserver: request is too large")
+        if self.is_refusal(status::TOO_LARGE)
+            && let Self::Etcd { message, .. } = &mut self
         {
-            *message = format!("{place}{}", text::too_large(value, MAX_REQUEST));
+            *message = message.replace(status::TOO_LARGE, &text::too_large(value, MAX_REQUEST));
         }
         self
     }

@@ -6,7 +6,7 @@
 //!    it with one of its own whole texts.
 
 use std::error::Error as StdError;
-use std::{fmt, iter};
+use std::{fmt, io, iter};
 
 use tonic::Status;
 
@@ -47,6 +47,8 @@ use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 
 /// The members have not kept up with what they have accepted.
 pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
+pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
+pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
 /// The whole texts with which etcd refuses a request. Their codes do not count: they differ between versions, and etcd's
 /// `grpc-proxy` drops them.
@@ -61,7 +63,7 @@ const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: invalid auth token", Reauthenticate),
     ("etcdserver: revision of auth store is old", Reauthenticate),
     ("auth: invalid auth token", Reauthenticate),
-    ("auth: revision of auth store is old", Reauthenticate),
+    ("auth: revision in header is old", Reauthenticate),
     ("etcdserver: requested lease not found", NoLease),
     ("etcdserver: mvcc: database space exceeded", Exhausted),
     ("etcdserver: authentication failed, invalid user ID or password", Never),
@@ -73,9 +75,9 @@ const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: key not found", Never),
     ("etcdserver: lease is provided", Never),
     ("etcdserver: permission denied", Never),
-    ("etcdserver: request is too large", Never),
+    (TOO_LARGE, Never),
     ("etcdserver: too large lease TTL", Never),
-    ("etcdserver: too many operations in txn request", Never),
+    (TOO_MANY_OPERATIONS, Never),
     ("etcdserver: user name is empty", Never),
     ("etcdserver: user name not found", Never),
     ("etcdserver: value is provided", Never),
@@ -114,10 +116,33 @@ pub(super) fn was_too_large_to_read(error: &etcd_client::Error, size: usize) -> 
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().starts_with(&beginning))
 }
 
-/// Judges the code and the text of an [`Error::Etcd`](super::Error::Etcd), which begins with where it happened.
-pub(super) fn meaning(code: i32, message: &str) -> Verdict {
-    let row = REFUSALS.iter().find(|(text, _)| message.ends_with(text));
-    row.map_or_else(|| guess(code, message), |(_, verdict)| *verdict)
+/// Returns whether the same request may succeed later.
+pub(super) fn may_pass(error: &etcd_client::Error) -> bool {
+    match (verdict(error), error) {
+        (Never | NoLease, _) => false,
+        // The client connects at the first request. Before that, only its TLS options can fail.
+        (_, etcd_client::Error::TransportError(_)) => false,
+        // A proxy takes no token of etcd.
+        (Reauthenticate, etcd_client::Error::GRpcStatus(status)) => refusal(status.message()).is_some(),
+        (Again | Unknown | Exhausted | Reauthenticate, _) => !is_compacted(error),
+    }
+}
+
+/// Returns whether the server was reached, and the connection has failed for a reason that stays: one side refuses the
+/// other's certificate, or they speak different protocols.
+pub(super) fn shows_wrong_setting(status: &Status) -> bool {
+    // tonic and OpenSSL have no public types for these.
+    const WITHOUT_TYPE: [&str; 2] = ["HTTP/2 was not negotiated", "certificate verify failed"];
+    causes(status).any(|cause| {
+        let is_of_rustls = cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::InvalidData);
+        let is_no_http2 = cause.downcast_ref().and_then(h2::Error::reason) == Some(h2::Reason::FRAME_SIZE_ERROR);
+        is_of_rustls || is_no_http2 || WITHOUT_TYPE.iter().any(|text| cause.to_string().contains(text))
+    })
+}
+
+/// What the client itself knows of a failure, from the outside in. A server can give a status no cause.
+pub(super) fn causes(status: &Status) -> impl Iterator<Item = &(dyn StdError + 'static)> {
+    iter::successors(status.source(), |&cause| cause.source())
 }
 
 fn refusal(message: &str) -> Option<Verdict> {
@@ -143,8 +168,7 @@ fn guess(code: i32, message: &str) -> Verdict {
 /// Returns whether the client's own transport has kept the request, or a GOAWAY has refused it. Only the client can
 /// give a status a source, so no server can imitate this.
 pub(crate) fn was_not_sent(status: &Status) -> bool {
-    let mut causes = iter::successors(status.source(), |&cause| cause.source());
-    causes.any(|cause| cause.is::<Unsent>() || cause.is::<tonic::ConnectError>() || is_after_goaway(cause))
+    causes(status).any(|cause| cause.is::<Unsent>() || cause.is::<tonic::ConnectError>() || is_after_goaway(cause))
 }
 
 /// The server has not processed the streams above the last one that its GOAWAY names, and h2 reports the GOAWAY only to
@@ -215,7 +239,7 @@ mod tests {
         (Code::NotFound, "etcdserver: requested lease not found", NoLease, true),
         (Code::PermissionDenied, "etcdserver: permission denied", Never, true),
         // Through `grpc-proxy`.
-        (Code::Unknown, "auth: revision of auth store is old", Reauthenticate, true),
+        (Code::Unknown, "auth: revision in header is old", Reauthenticate, true),
         (Code::Unknown, "etcdserver: requested lease not found", NoLease, true),
         (Code::Unknown, "etcdserver: permission denied", Never, true),
         (Code::Unknown, "etcdserver: mvcc: database space exceeded", Exhausted, false),

@@ -3,6 +3,8 @@
 use std::error::Error as _;
 use std::io;
 
+use tonic::Status;
+
 use crate::printable::printable;
 
 /// What the client says where something else than etcd listens, or listens in another way than it was asked; and what
@@ -99,10 +101,20 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
     if let Some((size, limit)) = sizes(message) {
         return too_large(size, limit);
     }
-    let said = cause(status.source()).unwrap_or_else(|| message.to_owned());
-    let hint = HINTS.iter().find(|(part, _)| said.contains(part) || message.contains(part));
-    let text = hint.map_or_else(|| printable(&said).into_owned(), |(_, hint)| format!("{hint} ({})", printable(&said)));
+    let said = printable(&said(status)).into_owned();
+    let text = hint(status).map_or_else(|| said.clone(), |hint| format!("{hint} ({said})"));
     if message.ends_with(NO_PORT) { format!("{text}; {NO_PORT}") } else { text }
+}
+
+/// Returns what to try, if the words of the status need that.
+pub(super) fn hint(status: &Status) -> Option<&'static str> {
+    let said = said(status);
+    let row = HINTS.iter().find(|(part, _)| said.contains(part) || status.message().contains(part));
+    row.map(|(_, hint)| *hint)
+}
+
+fn said(status: &Status) -> String {
+    cause(status.source()).unwrap_or_else(|| status.message().to_owned())
 }
 
 /// Says what is wrong with the certificates or the key in the connect options.
@@ -115,19 +127,20 @@ pub(crate) fn explain_tls_options(error: &etcd_client::Error) -> String {
     format!("{flaw} ({said})")
 }
 
-/// Whether a text of [`explain`] suggests another setting, such as another scheme.
-pub(crate) fn has_hint(text: &str) -> bool {
-    HINTS.iter().any(|(_, hint)| text.contains(hint))
-}
-
 /// The innermost cause: `tcp connect error` says less than `connection refused`.
 fn cause(outermost: Option<&(dyn std::error::Error + 'static)>) -> Option<String> {
     let mut innermost = outermost?;
     while let Some(next) = innermost.source() {
         innermost = next;
     }
-    let of_system = innermost.downcast_ref::<io::Error>().filter(|error| error.raw_os_error().is_some());
-    Some(of_system.map_or_else(|| innermost.to_string(), |error| error.kind().to_string()))
+    Some(innermost.downcast_ref().map_or_else(|| innermost.to_string(), system_words))
+}
+
+/// Returns `too many open files` for `Too many open files (os error 24)`.
+pub(crate) fn system_words(error: &io::Error) -> String {
+    let text = error.to_string();
+    let words = error.raw_os_error().and_then(|number| text.strip_suffix(&format!(" (os error {number})")));
+    words.map_or_else(|| text.clone(), str::to_lowercase)
 }
 
 /// The size of a message and the limit that it exceeds, as gRPC's server and the client name them.

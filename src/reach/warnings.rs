@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::error::{Error, code, has_hint};
+use crate::error::{Error, code};
 use crate::sync::lock;
 
 /// How long a session may take to open before it says why.
@@ -14,19 +14,24 @@ const QUIET: Duration = Duration::from_secs(1);
 
 /// Warns once while a session with patience waits for etcd: after a second, or as soon as a setting seems to be wrong.
 pub(crate) struct Opening {
-    reason: watch::Sender<String>,
+    reason: watch::Sender<OpeningFailure>,
+}
+
+struct OpeningFailure {
+    text: String,
+    has_hint: bool,
 }
 
 impl Opening {
     pub(crate) fn begin(endpoints: &str, patience: Option<Duration>) -> Self {
-        let (reason, mut last) = watch::channel(at(endpoints, "no answer"));
+        let (reason, mut last) = watch::channel(OpeningFailure { text: at(endpoints, "no answer"), has_hint: false });
         if let Some(patience) = patience {
             tokio::spawn(async move {
-                if let Ok(Err(_)) = timeout(QUIET, last.wait_for(|reason| has_hint(reason))).await {
+                if let Ok(Err(_)) = timeout(QUIET, last.wait_for(|reason| reason.has_hint)).await {
                     // The wait is over.
                     return;
                 }
-                let reason = last.borrow().clone();
+                let reason = last.borrow().text.clone();
                 tracing::warn!("{reason}; trying for up to {patience:?}");
             });
         }
@@ -35,7 +40,7 @@ impl Opening {
 
     /// Records why a try has failed.
     pub(crate) fn failed(&self, error: &Error) {
-        self.reason.send_replace(error.to_string());
+        self.reason.send_replace(OpeningFailure { text: error.to_string(), has_hint: error.has_hint() });
     }
 }
 

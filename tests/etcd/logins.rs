@@ -43,7 +43,7 @@ async fn a_password_is_no_error_before_authentication_is_enabled() -> TestResult
         assert!(done.status.success(), "{done:?}");
 
         let refused = connect("wrong").await.unwrap_err();
-        assert!(matches!(refused, Error::Etcd { code: 3, .. }), "{refused:?}");
+        assert!(matches!(refused, Error::Etcd { code: 3, .. }) && !refused.is_transient(), "{refused:?}");
         assert!(refused.to_string().contains("authentication failed"), "{refused}");
         let refused = lock(world, "wrong").await?;
         let said = String::from_utf8_lossy(&refused.stderr);

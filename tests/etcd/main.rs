@@ -6,6 +6,7 @@ mod common;
 mod certificates;
 mod conformance;
 mod dropped;
+mod errors;
 mod fake;
 mod fake_cost;
 mod grpc_proxy;

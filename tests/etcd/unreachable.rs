@@ -21,7 +21,7 @@ async fn nobody_there_is_an_error_within_two_seconds() -> TestResult {
     let mut connecting: JoinSet<_> = (0..8).map(|_| Session::connect([closed.clone()])).collect();
     while let Some(connected) = connecting.join_next().await {
         let error = connected?.expect_err("nobody is there");
-        assert!(matches!(error, Error::Etcd { code: 14, .. }), "{error:?}");
+        assert!(matches!(error, Error::Etcd { code: 14, .. }) && error.is_transient(), "{error:?}");
         assert_eq!(error.to_string(), format!("etcd at {closed}: connection refused"));
         assert!(error.source().is_some_and(|cause| cause.is::<etcd_client::Error>()), "{error:?}");
     }
@@ -70,6 +70,7 @@ async fn a_web_server_is_told_from_an_etcd() -> TestResult {
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
     let serving = tokio::spawn(async move { axum::serve(listener, axum::Router::new()).await });
+    assert!(!Session::connect(address.to_string()).await.unwrap_err().is_transient());
     says(&[address.to_string()], &["no gRPC", "an etcd was expected there", "another port"]).await?;
     says(&[format!("https://{address}")], &["was expected there", "`http://`", "another port"]).await?;
     serving.abort();
