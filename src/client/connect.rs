@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoints::Endpoints;
+use super::first_options;
 use super::requests::{Connected, SLOW_LOGIN};
 use crate::error::{Error, Result, Verdict, code, verdict};
 use crate::reach::warnings::Opening;
@@ -114,7 +115,7 @@ impl Target {
         if !has_openssl() {
             return log_in(reach, names, option, patience, change).await;
         }
-        let options = change(reach.options().await.map_err(|error| invalid(option, &names, &error))?);
+        let options = change(first_options::read(&reach, option, &names, patience).await?);
         let client = Client::connect(self.endpoints, Some(options)).await;
         let client = client.map_err(|error| Error::from(error).at(&names))?;
         Ok(Connected { client, endpoints: names, reach: None })
@@ -135,8 +136,8 @@ pub(crate) async fn log_in(
     patience: Option<Duration>,
     change: impl FnOnce(ConnectOptions) -> ConnectOptions,
 ) -> Result<Connected> {
-    let options = change(reach.options().await.map_err(|error| invalid(option, &names, &error))?);
     let begun = Instant::now();
+    let options = change(first_options::read(&reach, option, &names, patience).await?);
     let mut delays = retry::delays();
     let mut clients = FuturesUnordered::new();
     let answer = patience.unwrap_or(CALL_LIMIT);

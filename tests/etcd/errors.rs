@@ -79,3 +79,55 @@ async fn an_unknown_outcome_does_not_claim_that_etcd_was_silent() -> TestResult 
     assert!(text.contains("full database") && text.contains("proxy"), "{text}");
     Ok(())
 }
+
+const EMFILE: i32 = 24;
+
+#[test]
+fn an_error_of_the_system_has_its_words() {
+    let status = Status::from_error(tonic::ConnectError(io::Error::from_raw_os_error(EMFILE).into()).into());
+    let error = Error::from(etcd_client::Error::GRpcStatus(status));
+    assert!(error.is_transient());
+    assert_eq!(error.to_string(), "etcd: too many open files");
+}
+
+#[tokio::test]
+async fn a_patient_session_outlasts_a_lack_of_descriptors() -> TestResult {
+    on_etcd(async |world: &World| {
+        let builder = || {
+            let calls = AtomicU32::new(0);
+            SessionBuilder::connect_with_fn(world.etcd.endpoints(), move || {
+                match calls.fetch_add(1, Ordering::SeqCst) {
+                    0..2 => Err(io::Error::from_raw_os_error(EMFILE)),
+                    _ => Ok(tenure::connect_options()),
+                }
+            })
+        };
+        let error = builder().open().await.unwrap_err();
+        assert!(error.is_transient() && error.to_string().ends_with("options: too many open files"), "{error}");
+        Ok(soon("a session", builder().patience(LONG).open()).await?.close().await?)
+    })
+    .await
+}
+
+#[test]
+fn a_patient_session_outlasts_a_busy_blocking_pool() -> TestResult {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build()?;
+    runtime.block_on(on_etcd(async |world: &World| {
+        let (free, blocked) = mpsc::channel::<()>();
+        let busy = tokio::task::spawn_blocking(move || blocked.recv());
+        let builder = || SessionBuilder::connect(world.etcd.endpoints());
+        let patient = tokio::spawn(builder().patience(LONG).open());
+        // The clock does not advance by itself while the pool has work.
+        let impatient = tokio::spawn(builder().open());
+        tokio::time::pause();
+        while !impatient.is_finished() {
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+        tokio::time::resume();
+        let error = impatient.await?.unwrap_err();
+        assert!(error.is_transient() && error.to_string().contains("blocking pool is busy"), "{error}");
+        drop(free);
+        busy.await?.expect_err("nothing is sent");
+        Ok(soon("a session", patient).await??.close().await?)
+    }))
+}

@@ -1,0 +1,60 @@
+//! Reads the connect options of a new client. Options that are wrong are an error at once. A process that is short of threads or
+//! descriptors may soon have them again.
+
+use std::io;
+use std::time::Duration;
+
+use etcd_client::ConnectOptions;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::error::{Error, Result, code, system_words};
+use crate::reach::warnings::Opening;
+use crate::reach::{Reach, invalid};
+use crate::retry;
+
+/// Even a short patience leaves this much time to read some files.
+const SHORTEST: Duration = Duration::from_secs(1);
+
+const STALLED: &str = "tokio's blocking pool is busy, or a file does not answer";
+
+/// Tries until `patience` ends, or once. `names` are the endpoints, and `option` is their name in errors.
+pub(super) async fn read(
+    reach: &Reach,
+    option: &'static str,
+    names: &str,
+    patience: Option<Duration>,
+) -> Result<ConnectOptions> {
+    let unread =
+        |why: &str| Error::told(code::UNAVAILABLE, &format!("cannot read the connect options: {why}")).at(names);
+    let begun = Instant::now();
+    let mut delays = retry::delays();
+    let opening = Opening::begin(names, patience);
+    opening.failed(&unread(STALLED));
+    loop {
+        let left = patience.map_or(Duration::MAX, |patience| patience.saturating_sub(begun.elapsed()).max(SHORTEST));
+        let error = match timeout(left, reach.options()).await {
+            Ok(Ok(options)) => return Ok(options),
+            Ok(Err(error)) => unread(&shortage(&error).ok_or_else(|| invalid(option, names, &error))?),
+            Err(_) => unread(STALLED),
+        };
+        let delay = delays.next();
+        if begun.elapsed() + delay >= patience.unwrap_or_default() {
+            return Err(error);
+        }
+        opening.failed(&error);
+        sleep(delay).await;
+    }
+}
+
+/// Says what the process is short of. Returns `None` for any other error.
+fn shortage(error: &etcd_client::Error) -> Option<String> {
+    /// `ENFILE` and `EMFILE` on every Unix. Rust has no stable kind for them.
+    const NO_DESCRIPTOR: [i32; 2] = [23, 24];
+    let etcd_client::Error::IoError(error) = error else { return None };
+    let lacks_descriptor = cfg!(unix) && error.raw_os_error().is_some_and(|number| NO_DESCRIPTOR.contains(&number));
+    match error.kind() {
+        io::ErrorKind::TimedOut => Some(STALLED.to_owned()),
+        io::ErrorKind::OutOfMemory | io::ErrorKind::WouldBlock => Some(system_words(error)),
+        _ => lacks_descriptor.then(|| system_words(error)),
+    }
+}
