@@ -166,10 +166,11 @@ impl FakeEtcd {
     /// several times, each call fails one request. To open a stream of renewals or watches is a request. The messages
     /// on an open stream are not.
     ///
-    /// Use one of etcd's own texts, such as `etcdserver: permission denied`. Any other text could be a proxy's, so a
-    /// fenced write reports [`Error::Unknown`] for it.
+    /// A final code, such as 3 (invalid argument) or 7 (permission denied), reaches the caller as [`Error::Etcd`] with any text.
+    /// With a code that may pass, such as 14 (unavailable), use one of etcd's own texts, such as `etcdserver: no leader`. Any
+    /// other text could be a proxy's, so a fenced write reports [`Error::Unknown`] for it.
     pub fn fail_next(&self, code: i32, message: impl Into<String>) {
-        self.server.add_fault(Fault::Refused(Status::new(Code::from_i32(code), message)));
+        self.server.add_fault(Fault::refusal(Status::new(Code::from_i32(code), message)));
     }
 
     /// Loses the reply to the next call of any client, after the call took effect: the client cannot know whether it did.

@@ -183,6 +183,22 @@ async fn a_call_can_be_refused_or_stay_unanswered() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refusal_in_the_words_of_a_test_is_a_refusal() -> Result<()> {
+    let etcd = FakeEtcd::new();
+    let guard = etcd.session(TTL).await?.mutex("jobs").lock().await?;
+    sleep(SCAN).await;
+    let revision = etcd.revision();
+    for refused in [3, 5, 7, 9, 12, 15] {
+        etcd.fail_next(refused, "denied");
+        let error = guard.txn(Txn::new().and_then([TxnOp::put("a", "1", None)])).await.expect_err("refused");
+        assert!(matches!(error, Error::Etcd { code, .. } if code == refused), "{error:?}");
+        assert!(error.to_string().starts_with("etcd: denied") && !error.is_transient(), "{error}");
+    }
+    assert_eq!(etcd.revision(), revision);
+    guard.unlock().await
+}
+
+#[tokio::test(start_paused = true)]
 async fn latency_is_the_same_in_every_run_with_one_seed() -> Result<()> {
     let mut runs = Vec::new();
     for _ in 0..2 {

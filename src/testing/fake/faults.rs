@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use tonic::Status;
 
+use crate::error::{CallError, Verdict, unsent};
+
 /// The number of a client's connection.
 pub(super) type LineId = u64;
 
@@ -28,6 +30,17 @@ pub(super) enum Fault {
     Refused(Status),
     /// It takes effect, and the client gets this in place of the reply.
     Unanswered(Status),
+}
+
+impl Fault {
+    /// A client takes only etcd's own texts as proof that a request had no effect. So a final refusal with another text comes
+    /// from the client's side of the connection, which is proof, too.
+    pub(super) fn refusal(status: Status) -> Self {
+        let seen = CallError::Etcd(status.clone().into());
+        let lacks_proof =
+            matches!(seen.verdict(), Verdict::Never | Verdict::Reauthenticate) && !seen.is_without_effect();
+        Self::Refused(if lacks_proof { unsent(status) } else { status })
+    }
 }
 
 impl Network {
