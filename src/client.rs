@@ -11,12 +11,14 @@
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`batch`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
+//! | [`denial`] | Which keys has a request asked for that etcd has denied? |
 //! | [`linger`] | What becomes of a read whose caller gives up? |
 //! | [`history`] | What proves that etcd's history was rewound? |
 
 mod batch;
 pub(crate) mod budget;
 pub(crate) mod connect;
+mod denial;
 pub(crate) mod endpoints;
 mod first_options;
 pub(crate) mod history;

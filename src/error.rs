@@ -1,6 +1,7 @@
 //! The errors of the crate, and the reasons why a hold ends.
 
 mod call;
+mod remark;
 mod status;
 mod text;
 
@@ -9,10 +10,11 @@ use std::fmt;
 use tonic::Status;
 
 pub(crate) use self::call::CallError;
+pub(crate) use self::remark::with_remark;
 #[cfg(feature = "fake")]
 pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
-    Verdict, code, is_compacted, is_denial, is_granted_before, is_stale_token, unsent, verdict,
+    Verdict, code, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token, unsent, verdict,
 };
 pub(crate) use self::text::{NO_FULL_ETCD, NO_MEMBER, NO_PORT, explain, explain_tls_options, system_words};
 use crate::printable::printable;
@@ -278,6 +280,12 @@ impl Error {
     /// A failure in words of ours, or in those of etcd where it has no code for them.
     pub(crate) fn told(code: i32, message: &str) -> Self {
         Self::Etcd { code, source: message.into(), message: format!("{SOMEWHERE}{}", printable(message)) }
+    }
+
+    /// etcd has cancelled the watch of `key` for this `reason`, a missing permission.
+    pub(crate) fn denied_watch(reason: &str, key: &[u8]) -> Self {
+        let key = String::from_utf8_lossy(key);
+        Self::told(code::PERMISSION_DENIED, &format!("{reason} (asked to watch {key:?})"))
     }
 
     /// Returns the error of etcd-client, if there is one. Decisions read this, never the text for people.

@@ -24,7 +24,7 @@ pub(crate) type Revision = i64;
 
 /// The prefix of keys that belong to no queue, after the namespace. A lease in hex has no slash, so the two cannot be
 /// mixed up.
-const RESERVED: &str = "~session/";
+pub(crate) const RESERVED: &str = "~session/";
 
 /// A name that passed the check, with the prefix under which its queue lives.
 #[derive(Debug)]

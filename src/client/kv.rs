@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch as channel;
 use tokio::time::Instant;
 
+use super::denial::{keys_of, name_keys};
 use super::history::History;
 use super::linger::linger;
 use crate::name::Revision;
@@ -40,7 +41,8 @@ impl Kv {
     ) -> Result<GetResponse, Error> {
         let key = key.into();
         let sent = self.known();
-        let mut reply = self.send_get(key.clone(), options.clone()).await?;
+        let reply = self.send_get(key.clone(), options.clone()).await;
+        let mut reply = reply.map_err(|error| name_keys(error, || vec![key.clone()]))?;
         if sent.may_be_older(reply.header()) {
             reply = self.send_get(key, options).await?;
         }
@@ -54,8 +56,10 @@ impl Kv {
         value: impl Into<Vec<u8>>,
         options: Option<PutOptions>,
     ) -> Result<PutResponse, Error> {
+        let key = key.into();
         let sent = self.known();
-        let reply = self.client.put(key, value, options).await?;
+        let reply = self.client.put(key.clone(), value, options).await;
+        let reply = reply.map_err(|error| name_keys(error, || vec![key]))?;
         self.hear(&sent, reply.header());
         Ok(reply)
     }
@@ -65,15 +69,18 @@ impl Kv {
         key: impl Into<Vec<u8>>,
         options: Option<DeleteOptions>,
     ) -> Result<DeleteResponse, Error> {
+        let key = key.into();
         let sent = self.known();
-        let reply = self.client.delete(key, options).await?;
+        let reply = self.client.delete(key.clone(), options).await;
+        let reply = reply.map_err(|error| name_keys(error, || vec![key]))?;
         self.hear(&sent, reply.header());
         Ok(reply)
     }
 
     pub(crate) async fn txn(&mut self, txn: Txn) -> Result<TxnResponse, Error> {
         let sent = self.known();
-        let mut reply = self.send_txn(txn.clone()).await?;
+        let reply = self.send_txn(txn.clone()).await;
+        let mut reply = reply.map_err(|error| name_keys(error, || keys_of(txn.clone())))?;
         let is_read = |op: &TxnOpResponse| matches!(op, TxnOpResponse::Get(_));
         if sent.may_be_older(reply.header()) && reply.op_responses().iter().all(is_read) {
             reply = self.send_txn(txn).await?;

@@ -26,7 +26,7 @@ use super::Leader;
 use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
 use crate::client::watch_token::WatchToken;
-use crate::error::{CallError, Error, Result, Verdict, code, is_denial, verdict};
+use crate::error::{CallError, Error, Result, Verdict, is_denial, verdict};
 use crate::name::{Key, Name};
 use crate::printable::printable;
 use crate::retry;
@@ -177,7 +177,7 @@ impl Observer {
             let why = match why {
                 Break::Failed(error) => return error,
                 Break::Denied(reason) if token.is_fresh() => {
-                    return Error::told(code::PERMISSION_DENIED, &reason);
+                    return Error::denied_watch(&reason, self.name.prefix().as_bytes());
                 }
                 Break::Denied(reason) => reason,
                 Break::Compacted => {

@@ -47,6 +47,7 @@ use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 
 /// The members have not kept up with what they have accepted.
 pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
+const DENIED: &str = "etcdserver: permission denied";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
@@ -74,7 +75,7 @@ const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: key is not provided", Never),
     ("etcdserver: key not found", Never),
     ("etcdserver: lease is provided", Never),
-    ("etcdserver: permission denied", Never),
+    (DENIED, Never),
     (TOO_LARGE, Never),
     ("etcdserver: too large lease TTL", Never),
     (TOO_MANY_OPERATIONS, Never),
@@ -208,6 +209,11 @@ pub(crate) fn is_stale_token(message: &str) -> bool {
 /// Whether the reason of a cancelled watch, which has no status code, is a missing permission.
 pub(crate) fn is_denial(reason: &str) -> bool {
     reason.to_lowercase().contains("permission")
+}
+
+/// Whether etcd has refused a request because the user lacks a permission.
+pub(crate) fn is_denied(status: &Status) -> bool {
+    status.message() == DENIED
 }
 
 /// Whether a lease was not granted because it was granted before.

@@ -5,6 +5,7 @@ use std::io;
 
 use tonic::Status;
 
+use super::remark::remark_of;
 use crate::printable::printable;
 
 /// What the client says where something else than etcd listens, or listens in another way than it was asked; and what
@@ -98,6 +99,9 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
         _ => return printable(&error.to_string()).into_owned(),
     };
     let message = status.message();
+    if let Some(remark) = remark_of(status) {
+        return printable(&format!("{message} {remark}")).into_owned();
+    }
     if let Some((size, limit)) = sizes(message) {
         return too_large(size, limit);
     }

@@ -16,6 +16,7 @@ use tenure::testing::Etcd;
 use tenure::{Error, Guard, Loss, Role, Session};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
 
 /// gRPC's codes.
 const PERMISSION_DENIED: i32 = 7;
@@ -203,6 +204,30 @@ async fn a_session_without_credentials_is_refused_where_they_are_needed() -> Tes
     .await
 }
 
+/// Such a role is enough for `etcdctl lock`.
+#[tokio::test]
+async fn a_role_for_the_own_prefix_is_told_both_ways_out() -> TestResult {
+    on_etcd(async |world: &World| {
+        enable_auth(world).await?;
+        let prefix = RoleRevokePermissionOptions::new().with_prefix();
+        client_as(world, "root", "root").await?.role_revoke_permission("role", "~session/", Some(prefix)).await?;
+        let client = client_as(world, "user", "user").await?;
+        let error = soon("an answer", Session::open(client.clone())).await.unwrap_err();
+        assert!(matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. }) && !error.is_transient(), "{error:?}");
+        for part in
+            ["permission denied (asked for \"~session/", "`readwrite` on the prefix \"~session/\"", "`namespace`"]
+        {
+            assert!(error.to_string().contains(part), "{error}");
+        }
+
+        let session = Session::builder(client).namespace("ours/").open().await?;
+        session.mutex("name").lock().await?.unlock().await?;
+        session.close().await?;
+        disable_auth(world).await
+    })
+    .await
+}
+
 /// Waiting cannot mend a missing permission.
 #[tokio::test]
 async fn a_name_without_permission_is_an_error_at_once() -> TestResult {
@@ -211,14 +236,21 @@ async fn a_name_without_permission_is_an_error_at_once() -> TestResult {
         let session = Session::open(client_as(world, "user", "user").await?).await?;
         let ours = session.mutex("ours/name").lock().await?;
         let theirs = session.mutex("theirs/name");
+        let observed = async { session.election("theirs/name").observe().await?.next().await.transpose() };
         let errors = [
             soon("an answer", theirs.lock()).await.unwrap_err(),
             soon("an answer", theirs.try_lock()).await.unwrap_err(),
             soon("an answer", theirs.try_lock_for(LONG)).await.unwrap_err(),
             soon("an answer", theirs.enqueue()).await.unwrap_err(),
             soon("an answer", theirs.queue()).await.unwrap_err(),
+            soon("an answer", observed).await.unwrap_err(),
+            soon("an answer", session.register("theirs/name/key", "")).await.unwrap_err(),
         ];
         for error in errors {
+            assert!(
+                error.to_string().contains("\"theirs/name/") && !error.to_string().contains("namespace"),
+                "{error}"
+            );
             assert!(matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. }), "{error:?}");
         }
         assert!(ours.is_valid());

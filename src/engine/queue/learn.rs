@@ -10,7 +10,7 @@ use crate::engine::messages::{
     Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request, Selection,
 };
 use crate::engine::rule::PerLane;
-use crate::error::{Error, Loss, code};
+use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 
 impl Queue {
@@ -167,7 +167,7 @@ impl Queue {
     pub(in crate::engine) fn denied(&mut self, context: &mut Context, key: &Key, reason: &str) {
         let Some(_watch) = self.waits.watches.remove(key) else { return };
         while let Some((_, id)) = self.first() {
-            context.tell(id, PlaceEvent::Error(Error::told(code::PERMISSION_DENIED, reason)));
+            context.tell(id, PlaceEvent::Error(Error::denied_watch(reason, key)));
             self.end(context, id, End::Refused);
         }
         self.trust_lease(context);

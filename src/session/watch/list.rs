@@ -59,7 +59,7 @@ impl ListWatch {
         };
         loop {
             if let Some(reason) = self.signal.denied() {
-                return Err(Error::told(code::PERMISSION_DENIED, &reason));
+                return Err(Error::denied_watch(&reason, key));
             }
             match self.core.read(|mut kv| async move { kv.get(key.to_vec(), Some(options())).await }).await {
                 Ok(mut reply) => {
