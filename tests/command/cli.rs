@@ -533,7 +533,7 @@ async fn a_command_is_asked_before_it_is_killed() -> TestResult {
             assert!(command.line().await?.ends_with("ready"));
         }
         world.etcd.pause(0)?;
-        tidy.ends_with(0).await?;
+        tidy.ends_with(125).await?;
         failed.ends_with(125).await?;
         unasked.ends_with(125).await?;
         world.etcd.resume(0)?;

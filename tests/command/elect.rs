@@ -42,6 +42,24 @@ async fn a_leader_that_is_told_to_end_passes_the_canary_over() -> TestResult {
     .await
 }
 
+/// Otherwise two preferred candidates whose commands fail at once would keep a healthy standby from leading.
+#[tokio::test]
+async fn a_leader_whose_command_fails_passes_nobody_over() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut first = candidate(world, &["--priority=10", "--", "sh", "-c", "echo leads; exec sleep 600"]).await?;
+        first.says("leads").await?;
+        let mut standby = candidate(world, &["--priority=0"]).await?;
+        let third = candidate(world, &["--priority=10"]).await?;
+        equals("the ranks", 2, async || world.keys("~session/rank/office/").await.len()).await;
+        first.signal("-USR1").await?;
+        assert!(standby.line().await?.starts_with("held office"));
+        first.child.wait().await?;
+        stop(third).await?;
+        stop(standby).await
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_standby_ends_its_command_for_a_higher_priority() -> TestResult {
     on_etcd(async |world: &World| {

@@ -13,6 +13,7 @@ mod jobs;
 mod kine;
 mod operations;
 mod permissions;
+mod processes;
 mod promises;
 mod serve;
 mod shown;

@@ -97,19 +97,20 @@ pub(crate) enum Action {
     /// Waits until NAME is free, first come, first served. Processes that use the crate `tenure`, Go's `concurrency` or
     /// `etcdctl lock` wait in the same queue. Then it runs CMD. Without CMD it holds the lock until Ctrl-C.
     ///
-    /// CMD can use the terminal. It runs in a process group of its own, and `tenure` forwards signals to that group. The
-    /// lock is released when CMD ends, even if it left processes in the background. After a signal that ends programs, such
-    /// as SIGTERM, the lock is held until all processes of the group have ended.
+    /// CMD can use the terminal, and `tenure` forwards signals to it. If CMD ends by itself, the lock is released at once,
+    /// even if CMD left processes in the background. If CMD is told to end, or a signal ends it, its processes are told, too,
+    /// and the lock is held until they have ended: see --kill-after. The processes of CMD are its descendants, except those
+    /// with a session of their own. On other systems than Linux, they are its process group.
     ///
     /// Ctrl-Z stops CMD and `tenure`, which then cannot renew the lease. `tenure` prints how many seconds you have to
     /// continue them, for example with `fg`. After that, CMD is killed.
     ///
-    /// If the lease cannot be renewed, the group gets SIGTERM a quarter of the TTL before the deadline, and SIGKILL half a
-    /// second before it. So the group has ended before the next holder starts. This also holds if `tenure` itself is
-    /// killed or stopped: a second process watches over the group, and on Linux the kernel kills CMD with its parent.
+    /// If the lease cannot be renewed, the processes get SIGTERM a quarter of the TTL before the deadline, and SIGKILL half
+    /// a second before it. So they have ended before the next holder starts. This also holds if `tenure` itself is
+    /// killed or stopped: a second process watches over them, and on Linux the kernel kills CMD with its parent.
     ///
-    /// Three cases are out of reach: processes that left the group, processes that changed their user, and a machine that
-    /// was suspended. Use TENURE_TOKEN to detect their late writes.
+    /// Three cases are out of reach: daemons, processes that changed their user, and a machine that was suspended. Use
+    /// TENURE_TOKEN to detect their late writes.
     #[command(after_help = LOCK_EXAMPLES, after_long_help = LOCK_EXAMPLES)]
     Lock(Lock),
     /// Lead an election while a command runs, or until Ctrl-C

@@ -43,6 +43,10 @@ pub(crate) struct HoldOptions {
     /// What to do if somebody asks to release the lock with `tenure revoke`.
     #[arg(long, value_enum, default_value_t = OnRevocation::Ignore)]
     pub(crate) on_revocation: OnRevocation,
+    /// Kill CMD and its processes this long after they were told to end; 0 for never. Without it, only processes that
+    /// outlive CMD are killed, after 30s, and none after a signal to `tenure`.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) kill_after: Option<Duration>,
     /// Print nothing about a long wait or a skipped slot. For cron, which mails all output.
     #[arg(long)]
     pub(crate) quiet: bool,

@@ -5,13 +5,15 @@
 //! | file | question |
 //! |---|---|
 //! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
-//! | [`launcher`], [`child`] | How does the command start, and how is its process group watched? |
+//! | [`launcher`], [`child`] | How does the command start, and how is it watched? |
+//! | [`descendants`] | Which processes belong to the command? |
 //! | [`job`], [`terminal`] | When has it ended? Who has the terminal, and what does Ctrl-Z do? |
 //! | [`signals`] | Which signals are passed on, and which end `tenure`? |
 //! | [`watchdog`] | When does the command get SIGTERM and SIGKILL? |
 //! | [`kill_helper`] | Who kills it if `tenure` itself is killed or stopped? |
 
 mod child;
+pub(crate) mod descendants;
 pub(crate) mod held;
 pub(crate) mod job;
 pub(crate) mod kill_helper;

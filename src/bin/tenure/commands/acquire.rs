@@ -7,6 +7,7 @@ use tenure::{Result, Session};
 use tokio::time::{sleep, timeout};
 
 use super::ahead::ahead;
+use super::check::Check;
 use super::limit::{ANSWER, TimeLimit};
 use super::session::{in_session, no_answer};
 use super::{claim, schedule};
@@ -108,11 +109,13 @@ pub(super) struct Wanted<'a> {
     /// How many numbers there are, if it is for one of them.
     numbers: Option<u32>,
     limit: TimeLimit,
+    /// Learns of the end of the command.
+    pub(super) check: Check,
 }
 
 impl<'a> Wanted<'a> {
     pub(super) fn new(name: &'a str, limit: Option<Duration>) -> Self {
-        Self { name, numbers: None, limit: TimeLimit::from_now(limit) }
+        Self { name, numbers: None, limit: TimeLimit::from_now(limit), check: Check::default() }
     }
 
     /// Says what is in the way, after a colon.
@@ -155,7 +158,7 @@ pub(super) async fn keep(
         match hold {
             None => Ok(Exit::SUCCESS),
             Some(hold) if options.command.is_empty() => until_interrupted(hold, options, signals, output).await,
-            Some(hold) => run::command(session, hold, options, signals, output).await,
+            Some(hold) => run::command(session, hold, options, || wanted.check.withdraw(), signals, output).await,
         }
     };
     in_session(common, for_hold(options, direct)?, wanted.limit, &FORWARDED, work).await

@@ -33,6 +33,11 @@ impl Check {
         *self.end() = Some(term.lost());
     }
 
+    /// Answers 503 from now on, although the term lasts until the last process of the command has ended.
+    pub(crate) fn withdraw(&self) {
+        *self.end() = None;
+    }
+
     fn end(&self) -> MutexGuard<'_, Option<Lost>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tenure::{Result, Session};
 
 use super::acquire::{Waited, Wanted, for_hold, keep, until_interrupted, wait};
-use super::check::Check;
 use super::limit::TimeLimit;
 use super::session::in_session;
 use crate::args::{Common, Elect};
@@ -21,7 +20,8 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
     let Elect { name, value, check: address, priority, min_term, stay, wait: WaitOptions { now, timeout }, options } =
         elect;
-    let check = Check::default();
+    let wanted = Wanted::new(&name, timeout);
+    let check = wanted.check.clone();
     if let Some(address) = address {
         check.clone().listen(address, output).await?;
     }
@@ -46,7 +46,6 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
         check.elected(&term);
         Ok(Waited::Held(if priority.is_some() { Hold::Ranked(term, election.into()) } else { Hold::Leadership(term) }))
     };
-    let wanted = Wanted::new(&name, timeout);
     if !stay {
         return keep(common, &options, None, wanted, acquire, output).await;
     }

@@ -13,6 +13,7 @@ use crate::cluster::partitions::{Member, PARTITIONS, Share};
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, OTHER};
 use crate::output::{Output, Table};
+use crate::process::descendants::Descendants;
 use crate::process::job::Job;
 use crate::process::launcher;
 use crate::process::signals::{ENDING, FORWARDED, Signals};
@@ -39,8 +40,9 @@ pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<
 }
 
 async fn run(command: &[OsString], signals: &mut Signals, output: Output) -> Result<Exit, Failure> {
-    let mut job = Job::start(&mut launcher::command(command, None)?, None, output)?;
-    job.ended(signals).await?;
+    let group = Descendants::unmarked();
+    let mut job = Job::start(&mut launcher::command(command, group, None)?, group, None, output)?;
+    job.command_ended(signals).await?;
     Ok(Exit::of(job.finish(signals)?))
 }
 

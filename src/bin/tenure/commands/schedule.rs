@@ -25,7 +25,7 @@ pub(crate) async fn follow(
             next = next(session, &mut schedule) => next?,
         };
         let name = hold.name().to_owned();
-        match run::command(session, hold, options, signals, output).await {
+        match run::command(session, hold, options, || (), signals, output).await {
             Ok(Exit::SUCCESS) => {}
             Ok(exit) => output.note(format_args!("{name}: slot {slot} has failed with exit code {}", exit.code())),
             Err(failure) => output.note(format_args!("{} (slot {slot})", failure.message)),

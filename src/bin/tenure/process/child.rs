@@ -1,102 +1,118 @@
 //! The command as a child, in a process group of its own.
 
-use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{self, Command, ExitStatus};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::signal::unix::{self, SignalKind};
+use tokio::time::Instant;
 
-use super::signals::ENDING;
-use super::terminal;
+use super::descendants::Descendants;
 
-/// The process group of the child.
+/// The child and its descendants, for the threads that signal them.
 #[derive(Debug)]
-pub(crate) struct ProcessGroup {
+pub(crate) struct Processes {
+    /// The id of the child, and of its group.
     pub(crate) id: Pid,
-    /// Once the child is reaped, the system may give its id to another process.
-    reaped: Mutex<bool>,
-    told_to_end: AtomicBool,
+    /// `None` once the child is reaped, because the system may give its id to another process.
+    all: Mutex<Option<Descendants>>,
+    told: OnceLock<Told>,
 }
 
-impl ProcessGroup {
-    /// Sends a signal to the whole group. An empty group is no error. Returns false if all of its processes belong to
-    /// another user, as under `sudo`.
-    pub(crate) fn signal(&self, signal: Signal) -> bool {
-        if ENDING.contains(&signal) {
-            self.mark_told_to_end();
+/// The first request to end that the child has got from this process.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Told {
+    pub(crate) signal: Signal,
+    pub(crate) at: Instant,
+}
+
+impl Processes {
+    /// Passes a signal on to the child's group.
+    pub(crate) fn forward(&self, signal: Signal) {
+        if let Some(all) = *self.all() {
+            all.signal_group(signal);
         }
-        let reaped = self.reaped.lock().unwrap_or_else(PoisonError::into_inner);
-        *reaped || kill_process_group(self.id, signal) != Err(Errno::PERM) || self.has_ended()
     }
 
-    /// Records that a signal has told the group to end, from whomever it came.
-    pub(crate) fn mark_told_to_end(&self) {
-        self.told_to_end.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn was_told_to_end(&self) -> bool {
-        self.told_to_end.load(Ordering::SeqCst)
-    }
-
-    /// Returns whether one of its processes is seen to live. One that has ended does not count, even if nobody reaps it:
-    /// many containers have no process that does so.
-    pub(crate) fn is_alive(&self) -> bool {
-        if cfg!(target_os = "macos") {
-            // It refuses if all have ended.
-            return test_kill_process_group(self.id).is_ok();
+    /// Tells all processes to end. Returns false if the child belongs to another user, as under `sudo`.
+    pub(crate) fn tell(&self, signal: Signal) -> bool {
+        if !self.has_child_ended() {
+            self.told.get_or_init(|| Told { signal, at: Instant::now() });
         }
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let processes = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-        processes.filter(|&process| terminal::group_of(Some(process)) == Some(self.id)).any(lives)
+        // Some systems do not let anybody signal a group that has ended.
+        self.all().is_none_or(|all| all.tell(signal)) || self.has_child_ended()
     }
 
-    /// Some systems do not let anybody signal a group that has ended.
-    fn has_ended(&self) -> bool {
+    pub(crate) fn told(&self) -> Option<Told> {
+        self.told.get().copied()
+    }
+
+    /// After the end of the child, sends SIGTERM to each process that has got no signal to end, or ignores that signal.
+    /// The others may be cleaning up. `for_group` is a signal that only the child's group has got.
+    pub(crate) fn tell_the_rest(&self, for_group: Option<Signal>) {
+        let Some(all) = *self.all() else { return };
+        let for_all = self.told().map(|told| told.signal);
+        if for_all.or(for_group).is_none() {
+            all.tell(Signal::TERM);
+            return;
+        }
+        for process in all.living() {
+            let got = for_all.or(for_group.filter(|_| process.is_in_group));
+            if got.is_none_or(|signal| process.ignores(signal)) {
+                process.tell(Signal::TERM);
+            }
+        }
+    }
+
+    pub(crate) fn kill(&self) {
+        if let Some(all) = *self.all() {
+            all.kill();
+        }
+    }
+
+    pub(crate) fn have_ended(&self) -> bool {
+        self.all().is_none_or(|all| all.have_ended())
+    }
+
+    fn has_child_ended(&self) -> bool {
         let ended = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
         matches!(waitid(WaitId::Pid(self.id), ended), Ok(Some(_)))
     }
-}
 
-/// Returns whether a process exists and is no zombie.
-fn lives(process: Pid) -> bool {
-    let status = fs::read(format!("/proc/{}/status", process.as_raw_nonzero())).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let state = status.lines().find_map(|line| line.strip_prefix("State:"));
-    state.is_some_and(|state| !state.trim_start().starts_with(['Z', 'X']))
+    fn all(&self) -> MutexGuard<'_, Option<Descendants>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 pub(crate) struct Child {
     process: process::Child,
-    pub(crate) group: Arc<ProcessGroup>,
+    pub(crate) processes: Arc<Processes>,
     news: unix::Signal,
 }
 
 /// What has become of a child.
 pub(crate) enum Change {
     /// It has ended, by this signal if there is one, and can be reaped.
-    Ended(Option<Signal>),
+    Ended(Option<i32>),
     /// This signal has stopped it.
     Stopped(Signal),
 }
 
 impl Child {
-    pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
+    pub(crate) fn spawn(command: &mut Command, descendants: Descendants) -> io::Result<Self> {
         let news = unix::signal(SignalKind::child())?;
         let process = command.process_group(0).spawn()?;
         let id = Pid::from_child(&process);
-        let group = Arc::new(ProcessGroup { id, reaped: Mutex::new(false), told_to_end: AtomicBool::new(false) });
-        Ok(Self { process, group, news })
+        let all = Mutex::new(Some(Descendants { group: Some(id), ..descendants }));
+        Ok(Self { process, processes: Arc::new(Processes { id, all, told: OnceLock::new() }), news })
     }
 
     /// Waits until it has ended or was stopped. Dropping the future loses nothing.
     pub(crate) async fn change(&mut self) -> io::Result<Change> {
         loop {
-            let child = WaitId::Pid(self.group.id);
+            let child = WaitId::Pid(self.processes.id);
             // Asks for both changes in one call. `waitid` for a stop alone fails if the child has already ended.
             let either = WaitIdOptions::EXITED | WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
             match waitid(child.clone(), either)? {
@@ -106,25 +122,26 @@ impl Child {
                     let signal = status.stopping_signal().and_then(Signal::from_named_raw);
                     return Ok(Change::Stopped(signal.unwrap_or(Signal::STOP)));
                 }
-                Some(status) => return Ok(Change::Ended(status.terminating_signal().and_then(Signal::from_named_raw))),
+                Some(status) => return Ok(Change::Ended(status.terminating_signal())),
                 None => {}
             }
             self.news.recv().await;
         }
     }
 
-    /// How it ended. From here on its group cannot be signalled.
+    /// How it ended. From here on its processes cannot be signalled.
     pub(crate) fn reap(mut self) -> io::Result<ExitStatus> {
-        *self.group.reaped.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.processes.all() = None;
         self.process.wait()
     }
 }
 
-/// Kills the child if nobody watches it any more.
+/// Kills the processes if nobody watches them any more.
 impl Drop for Child {
     fn drop(&mut self) {
-        if !*self.group.reaped.lock().unwrap_or_else(PoisonError::into_inner) {
-            self.group.signal(Signal::KILL);
+        let unreaped = self.processes.all().take();
+        if let Some(all) = unreaped {
+            all.kill();
             let _ = self.process.wait();
         }
     }

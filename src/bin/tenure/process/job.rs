@@ -1,16 +1,26 @@
 //! The command as a job: in a process group of its own, and with the terminal, as under a shell. If the command stops,
 //! this process stops too, and the shell continues both.
+//!
+//! Under a hold:
+//!
+//! 1. If the command ends by itself, the job is over.
+//! 2. If the command was told to end, or a signal has ended it, the job lasts until all its processes have ended. A shell
+//!    script ends at once, while the program that it has started still cleans up.
+//! 3. [`kill_time`] says when processes are killed that do not end. The watchdog's deadline comes first.
 
+use std::fmt;
+use std::future::pending;
 use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::child::{Change, Child, ProcessGroup};
+use super::child::{Change, Child, Processes};
+use super::descendants::Descendants;
 use super::held::Hold;
 use super::launcher;
 use super::signals::{ENDING, Signals};
@@ -27,19 +37,39 @@ const POLL: Duration = Duration::from_millis(25);
 /// If they take longer, a message says that the lock waits for them.
 const LONG: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Running,
-    /// The command ended at this time.
-    Ended(Instant),
-    /// The user knows that other processes of the group outlive it.
-    Outlived,
+/// How long processes may outlive the command by default.
+const OUTLIVE: Duration = Duration::from_secs(30);
+
+/// A command that still runs so long after SIGHUP has survived it, as servers do that reload their files.
+const SURVIVAL: Duration = Duration::from_secs(1);
+
+/// The hold under which a job runs.
+#[derive(Clone, Copy)]
+pub(crate) struct UnderHold<'a> {
+    pub(crate) hold: &'a Hold,
+    /// As granted.
+    pub(crate) ttl: Duration,
+    pub(crate) kill_after: Option<Duration>,
+}
+
+/// The end of a command whose other processes have to end, too.
+#[derive(Clone, Copy)]
+struct CommandEnd {
+    at: Instant,
+    /// `tenure` had got a signal to end. Its sender can kill it.
+    is_supervised: bool,
 }
 
 pub(crate) struct Job<'a> {
-    pub(crate) group: Arc<ProcessGroup>,
+    pub(crate) processes: Arc<Processes>,
     child: Child,
-    stage: Stage,
+    end: Option<CommandEnd>,
+    /// When the last SIGHUP was passed on.
+    hung_up: Option<Instant>,
+    /// The processes did not end in time.
+    pub(crate) was_killed: bool,
+    /// The user knows that other processes outlive the command.
+    told_wait: bool,
     /// The signal that has stopped the command, until the command continues.
     stopped: Option<Signal>,
     /// SIGTSTP has arrived here, as after Ctrl-Z. This process stops as soon as the command has stopped.
@@ -48,100 +78,134 @@ pub(crate) struct Job<'a> {
     terminal: Option<Terminal>,
     /// The command had the terminal when it ended.
     had_terminal: bool,
-    /// The lock under which the command runs, if there is one, and its TTL.
-    hold: Option<(&'a Hold, Duration)>,
+    under: Option<UnderHold<'a>>,
     output: Output,
 }
 
 impl<'a> Job<'a> {
     /// Starts a command of the launcher's.
-    pub(crate) fn start(command: &mut Command, hold: Option<(&'a Hold, Duration)>, output: Output) -> io::Result<Self> {
+    pub(crate) fn start(
+        command: &mut Command,
+        descendants: Descendants,
+        under: Option<UnderHold<'a>>,
+        output: Output,
+    ) -> io::Result<Self> {
         launcher::set_terminal_stops(true);
         // The launcher lends the terminal to the command before the command starts.
         let terminal = terminal::group_of(None).and_then(Terminal::open);
-        let child = Child::spawn(command)?;
-        let group = child.group.clone();
+        let child = Child::spawn(command, descendants)?;
         Ok(Self {
-            group,
+            processes: child.processes.clone(),
             child,
-            stage: Stage::Running,
+            end: None,
+            hung_up: None,
+            was_killed: false,
+            told_wait: false,
             stopped: None,
             must_stop: false,
             told_stop: false,
             terminal,
             had_terminal: false,
-            hold,
+            under,
             output,
         })
     }
 
-    /// Waits until the job has ended, and passes signals on to it. Dropping the future loses nothing.
-    ///
-    /// If a job under a lock was told to end, this waits for its whole group: a shell script ends at once, while the program
-    /// that it has started still cleans up.
-    pub(crate) async fn ended(&mut self, signals: &mut Signals) -> io::Result<()> {
-        if self.stage == Stage::Running {
-            let fatal = self.command_ended(signals).await?;
-            self.stage = Stage::Ended(Instant::now());
-            self.had_terminal = self.take_back();
-            // Ctrl-C and service managers signal the group themselves.
-            if fatal.is_some_and(|signal| ENDING.contains(&signal)) || signals.told_to_end().is_some() {
-                self.group.mark_told_to_end();
-            }
-        }
-        if let Some((hold, _)) = self.hold
-            && self.group.was_told_to_end()
-        {
-            self.group_ended(hold, signals).await;
-        }
-        Ok(())
-    }
-
-    /// Waits until the group is empty, or has to be killed.
-    async fn group_ended(&mut self, hold: &Hold, signals: &mut Signals) {
-        while hold.deadline().remaining() > KILL && self.group.is_alive() {
-            if matches!(self.stage, Stage::Ended(at) if at.elapsed() > LONG) {
-                self.stage = Stage::Outlived;
-                let told = "the command has ended; holding until its other processes have ended (Ctrl-C kills them)";
-                self.output.note(format_args!("{}: {told}", hold.name()));
-            }
-            tokio::select! {
-                signal = signals.ending() => match (signal, self.stage) {
-                    // What a script starts in the background ignores SIGINT.
-                    (Signal::INT, Stage::Outlived) => self.end(Signal::KILL),
-                    _ => self.end(signal),
-                },
-                () = sleep(POLL) => {}
-            }
-        }
-    }
-
-    /// Waits until the command itself has ended. Returns the signal that has ended it, if one did.
-    async fn command_ended(&mut self, signals: &mut Signals) -> io::Result<Option<Signal>> {
+    /// Waits until the command itself has ended, and passes signals on to it. Dropping the future loses nothing.
+    pub(crate) async fn command_ended(&mut self, signals: &mut Signals) -> io::Result<()> {
         loop {
+            let kill_time = self.kill_time();
             tokio::select! {
                 // What arrived before the end was for the command.
                 biased;
-                signal = signals.next() => match signal {
-                    Signal::CONT => self.resume(),
-                    signal if ENDING.contains(&signal) => self.end(signal),
-                    Signal::TSTP => {
-                        self.group.signal(Signal::TSTP);
-                        self.must_stop = true;
-                    }
-                    signal => {
-                        self.group.signal(signal);
-                    }
-                },
+                signal = signals.next() => self.pass_on(signal),
                 change = self.child.change() => match change? {
-                    Change::Ended(signal) => return Ok(signal),
+                    Change::Ended(fatal) => {
+                        self.after_command(fatal, signals);
+                        return Ok(());
+                    }
                     Change::Stopped(signal) => self.stopped = Some(signal),
                 },
                 () = sleep(RETRY), if self.stopped.is_some_and(asks) => {}
+                () = reach(kill_time) => self.kill(),
             }
             if let Some(signal) = self.stopped {
                 self.follow(signal);
             }
+        }
+    }
+
+    fn pass_on(&mut self, signal: Signal) {
+        match signal {
+            Signal::CONT => self.resume(),
+            Signal::HUP => {
+                self.hung_up = Some(Instant::now());
+                self.processes.forward(Signal::HUP);
+                // A shell sends it to its stopped jobs, too.
+                self.processes.forward(Signal::CONT);
+                self.stopped = None;
+            }
+            Signal::TSTP => {
+                self.processes.forward(Signal::TSTP);
+                self.must_stop = true;
+            }
+            signal if ENDING.contains(&signal) => self.tell(signal),
+            signal => self.processes.forward(signal),
+        }
+    }
+
+    /// Decides whether the other processes have to end, and tells them. `fatal` is the signal that has ended the command.
+    fn after_command(&mut self, fatal: Option<i32>, signals: &Signals) {
+        self.had_terminal = self.take_back();
+        let ended_by = |signal: &Signal| fatal == Some(signal.as_raw());
+        if self.hung_up.is_some_and(|at| at.elapsed() > SURVIVAL) && !ended_by(&Signal::HUP) {
+            signals.forget_hang_up();
+        }
+        let received = signals.told_to_end();
+        if self.under.is_some() && (fatal.is_some() || received.is_some() || self.processes.told().is_some()) {
+            self.end = Some(CommandEnd { at: Instant::now(), is_supervised: received.is_some() });
+            let typed = [Signal::INT, Signal::QUIT].into_iter().find(ended_by).filter(|_| self.had_terminal);
+            self.processes.tell_the_rest(typed.or(self.hung_up.and(received).filter(|signal| *signal == Signal::HUP)));
+        }
+    }
+
+    /// After the command, waits until its other processes have ended, if they have to, or until the hold is lost. Dropping
+    /// the future loses nothing.
+    pub(crate) async fn rest_ended(&mut self, signals: &mut Signals) {
+        let (Some(UnderHold { hold, .. }), Some(end)) = (self.under, self.end) else { return };
+        while hold.is_valid() && !self.processes.have_ended() {
+            if !self.told_wait && end.at.elapsed() > LONG {
+                self.told_wait = true;
+                self.note("the command has ended; holding until its other processes have ended (Ctrl-C kills them)");
+            }
+            tokio::select! {
+                signal = signals.ending() => match signal {
+                    Signal::INT if self.told_wait => self.processes.kill(),
+                    signal => self.tell(signal),
+                },
+                () = reach(self.kill_time()) => self.kill(),
+                () = sleep(POLL) => {}
+            }
+        }
+        // Those that the system does not show.
+        self.processes.kill();
+    }
+
+    fn kill_time(&self) -> Option<Instant> {
+        let under = self.under.filter(|_| !self.was_killed)?;
+        kill_time(under.kill_after, self.processes.told().map(|told| told.at), self.end)
+    }
+
+    fn kill(&mut self) {
+        self.was_killed = true;
+        self.processes.kill();
+        self.note("sent SIGKILL to processes that have not ended in time; --kill-after sets that time");
+    }
+
+    /// Prints a message about the hold, if there is one.
+    fn note(&self, message: impl fmt::Display) {
+        if let Some(under) = self.under {
+            self.output.note(format_args!("{}: {message}", under.hold.name()));
         }
     }
 
@@ -169,8 +233,8 @@ impl<'a> Job<'a> {
     /// Lends the terminal to a command that was stopped because it needs it.
     fn provide_terminal(&mut self) {
         // Nobody can give it the terminal. The kernel ends stopped processes without a shell in the same way.
-        let Some(terminal) = &mut self.terminal else { return self.end(Signal::HUP) };
-        if terminal.lend(self.group.id) {
+        let Some(terminal) = &mut self.terminal else { return self.tell(Signal::HUP) };
+        if terminal.lend(self.processes.id) {
             self.resume();
         } else if terminal.is_lent_by_neighbour() {
             // Tries again later.
@@ -179,19 +243,18 @@ impl<'a> Job<'a> {
             // So that who has the terminal learns what this process needs.
             terminal::signal_group(Signal::TTIN);
         } else {
-            self.end(Signal::HUP);
+            self.tell(Signal::HUP);
         }
     }
 
     /// Says how long the command may be stopped, once for each stop.
     fn tell_stop(&mut self) {
-        if let Some((hold, ttl)) = self.hold
+        if let Some(UnderHold { hold, ttl, .. }) = self.under
             && !self.told_stop
         {
             self.told_stop = true;
             let left = hold.deadline().remaining().saturating_sub(ask(ttl)).as_secs();
-            let name = hold.name();
-            self.output.note(format_args!("{name}: stopped; continue within {left} s, or the command is killed"));
+            self.note(format_args!("stopped; continue within {left} s, or the command is killed"));
         }
     }
 
@@ -200,30 +263,26 @@ impl<'a> Job<'a> {
     fn resume(&mut self) {
         self.must_stop = false;
         self.told_stop = false;
-        if self.hold.is_none_or(|(hold, _)| hold.deadline().remaining() > KILL) {
+        if self.under.is_none_or(|under| under.hold.deadline().remaining() > KILL) {
             if let Some(terminal) = self.terminal.as_mut().filter(|_| terminal::is_for_command()) {
-                terminal.lend(self.group.id);
+                terminal.lend(self.processes.id);
             }
-            self.group.signal(Signal::CONT);
+            self.processes.forward(Signal::CONT);
             self.stopped = None;
         }
     }
 
     /// Takes the terminal back from the command. Returns whether the command had it.
     fn take_back(&self) -> bool {
-        self.terminal.as_ref().is_some_and(|terminal| terminal.take_back(self.group.id))
+        self.terminal.as_ref().is_some_and(|terminal| terminal.take_back(self.processes.id))
     }
 
-    /// Sends a signal that ends the command.
-    pub(crate) fn end(&mut self, signal: Signal) {
-        let is_sent = self.group.signal(signal);
-        if let Some((hold, _)) = self.hold
-            && !is_sent
-        {
-            self.output.note(format_args!("{}: cannot end the command, which runs as another user", hold.name()));
+    /// Tells the command's processes to end.
+    pub(crate) fn tell(&mut self, signal: Signal) {
+        let is_sent = self.processes.tell(signal);
+        if !is_sent {
+            self.note("cannot end the command, which runs as another user");
         }
-        // A stopped process must be continued, otherwise it cannot end.
-        self.group.signal(Signal::CONT);
         self.stopped = None;
     }
 
@@ -234,9 +293,26 @@ impl<'a> Job<'a> {
         if let Some(terminal) = self.terminal.filter(|_| had_terminal && status.signal().is_some()) {
             terminal.restore();
         }
-        signals.command_ended = Some(Instant::now());
+        signals.command_ended = Some(Instant::now().into_std());
         signals.command_interrupted = had_terminal && status.signal() == Some(Signal::INT.as_raw());
         Ok(status)
+    }
+}
+
+/// Returns when the processes are killed, given when the command was told to end, and how it has ended.
+fn kill_time(kill_after: Option<Duration>, told: Option<Instant>, end: Option<CommandEnd>) -> Option<Instant> {
+    match kill_after {
+        // As with `timeout`.
+        Some(Duration::ZERO) => None,
+        Some(time) => told.or(end.map(|end| end.at))?.checked_add(time),
+        None => end.filter(|end| !end.is_supervised).map(|end| end.at + OUTLIVE),
+    }
+}
+
+async fn reach(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => pending().await,
     }
 }
 
@@ -244,4 +320,24 @@ impl<'a> Job<'a> {
 /// settings.
 fn asks(signal: Signal) -> bool {
     [Signal::TTIN, Signal::TTOU].contains(&signal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_kill_after_bounds_the_command_itself_and_what_follows_a_signal() {
+        let told = Instant::now();
+        let at = told + Duration::from_secs(5);
+        let ends = [None, Some(CommandEnd { at, is_supervised: false }), Some(CommandEnd { at, is_supervised: true })];
+        let seconds = |kill_after: Option<u64>, since| {
+            ends.map(|end| kill_time(kill_after.map(Duration::from_secs), since, end).map(|at| (at - told).as_secs()))
+        };
+        assert_eq!(seconds(None, Some(told)), [None, Some(35), None]);
+        assert_eq!(seconds(Some(60), Some(told)), [Some(60); 3]);
+        assert_eq!(seconds(Some(60), None), [None, Some(65), Some(65)]);
+        assert_eq!(seconds(Some(0), Some(told)), [None; 3]);
+        assert_eq!(seconds(Some(u64::MAX), Some(told)), [None; 3]);
+    }
 }

@@ -1,49 +1,54 @@
-//! A second process that kills the command's group if `tenure` itself is killed or stopped.
+//! A second process that kills the command's processes if `tenure` itself is killed or stopped.
 //!
-//! The kernel's parent-death signal reaches only the command, not its children, and only if `tenure` dies. The helper
-//! gets every renewal through a pipe. If the pipe closes, or if no renewal arrives in time, it kills the group.
+//! 1. The kernel's parent-death signal reaches only the command, not its children, and only if `tenure` dies. The helper
+//!    gets every renewal through a pipe. If the pipe closes, or if no renewal arrives in time, it kills the processes.
+//! 2. It starts before the command. If `tenure` is killed, the helper ends after the last process of the command.
 
 use std::env;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdin, Stdio};
+use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::SigSet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::ioctl_fionbio;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, setsid};
 
-use super::child::ProcessGroup;
+use super::descendants::Descendants;
 use super::launcher;
 
 const ASKED: &str = "__guard-group";
 
-/// The helper as `tenure` sees it. Dropping this ends it, without a signal to the group.
+/// The longest pause between two checks whether killed processes have ended.
+const POLL: Duration = Duration::from_secs(1);
+
+/// The helper as `tenure` sees it. Dropping this ends it, without a signal to the command.
 pub(crate) struct KillHelper {
     process: Child,
     pipe: ChildStdin,
 }
 
 impl KillHelper {
-    pub(crate) fn start(group: &ProcessGroup) -> io::Result<Self> {
+    pub(crate) fn start(descendants: Descendants) -> io::Result<Self> {
         let mut command = launcher::this_program()?;
-        command.arg(ASKED).arg(group.id.as_raw_nonzero().to_string());
+        command.arg(ASKED).arg(descendants.session.to_string()).args(descendants.mark.map(|mark| mark.to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        // In a process group of its own, the helper does not get Ctrl-C.
-        let mut process = command.process_group(0).spawn()?;
+        launcher::set_terminal_stops(true);
+        let mut process = command.spawn()?;
         let pipe = process.stdin.take().expect("it is piped");
         // If the helper was stopped, the watchdog must not wait for it.
         ioctl_fionbio(&pipe, true)?;
         Ok(Self { process, pipe })
     }
 
-    /// Lets the helper kill the group after `time`, unless this is called again before. If somebody has killed the
-    /// helper, `tenure` continues without it.
-    pub(crate) fn allow(&mut self, time: Duration) {
+    /// Lets the helper kill the command, whose group this is, after `time`, unless this is called again before. If somebody
+    /// has killed the helper, `tenure` continues without it.
+    pub(crate) fn allow(&mut self, group: Pid, time: Duration) {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let _ = self.pipe.write_all(&millis.to_le_bytes());
+        let _ = self.pipe.write_all(&[&group.as_raw_nonzero().get().to_le_bytes()[..], &millis.to_le_bytes()].concat());
     }
 }
 
@@ -61,14 +66,26 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     if args.next()? != ASKED {
         return None;
     }
-    let group = args.next()?.to_str()?.parse().ok().and_then(Pid::from_raw)?;
+    // Neither a signal for all processes of a service, nor Ctrl-C, nor a `tenure` further up is to end the helper.
+    let _ = SigSet::all().thread_block();
+    let _ = setsid();
+    let session = args.next()?.to_str()?.parse().ok()?;
+    let mark = args.next().and_then(|mark| mark.to_str()?.parse().ok());
     // Does not use `Stdin`, which would buffer what it reads.
     let pipe = io::stdin().as_fd().try_clone_to_owned().ok()?;
-    guard(group, pipe.into());
+    let mut descendants = Descendants { group: None, mark, session };
+    guard(&mut descendants, pipe.into());
+    descendants.kill();
+    let mut pause = Duration::from_micros(250);
+    while !descendants.have_ended() {
+        thread::sleep(pause);
+        pause = POLL.min(pause * 5 / 4);
+    }
     Some(0)
 }
 
-fn guard(group: Pid, mut pipe: File) {
+/// Kills the processes if their time is over. Returns when `tenure` has ended.
+fn guard(descendants: &mut Descendants, mut pipe: File) {
     let mut until: Option<Instant> = None;
     loop {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
@@ -76,15 +93,14 @@ fn guard(group: Pid, mut pipe: File) {
         match poll(&mut [PollFd::new(&pipe, PollFlags::IN)], timeout.as_ref()) {
             Err(rustix::io::Errno::INTR) => {}
             Ok(0) => {
-                let _ = kill_process_group(group, Signal::KILL);
+                descendants.kill();
                 until = None;
             }
             _ => {
-                let mut millis = [0; 8];
-                if pipe.read_exact(&mut millis).is_err() {
-                    let _ = kill_process_group(group, Signal::KILL);
-                    return;
-                }
+                let mut message = [0; 12];
+                let Ok(()) = pipe.read_exact(&mut message) else { return };
+                let [a, b, c, d, millis @ ..] = message;
+                descendants.group = Pid::from_raw(i32::from_le_bytes([a, b, c, d]));
                 until = Instant::now().checked_add(Duration::from_millis(u64::from_le_bytes(millis)));
             }
         }

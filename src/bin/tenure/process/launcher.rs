@@ -1,5 +1,5 @@
-//! The child before it becomes the command: it is this program again. It gets the terminal for the command, can make
-//! sure that the command dies with `tenure`, and reports why the command cannot be run.
+//! The child before it becomes the command: it is this program again. It gets the terminal and the mark for the command,
+//! can make sure that the command dies with `tenure`, and reports why the command cannot be run.
 
 use std::env;
 use std::ffi::OsString;
@@ -11,6 +11,7 @@ use std::process::Command;
 use nix::sys::signal::{self, SigSet};
 use rustix::process::{Pid, Signal, getpgrp, getpid, getppid};
 
+use super::descendants::{self, Descendants};
 use super::terminal::{self, Terminal};
 use crate::failure::{LOST, NOT_EXECUTABLE, NOT_FOUND};
 use crate::printable::printable;
@@ -29,10 +30,11 @@ pub(crate) fn this_program() -> io::Result<Command> {
 
 /// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that started
 /// it ends.
-pub(crate) fn command(program: &[OsString], at_death: Option<Signal>) -> io::Result<Command> {
+pub(crate) fn command(program: &[OsString], descendants: Descendants, at_death: Option<Signal>) -> io::Result<Command> {
     let mut command = this_program()?;
     let numbers = [getpid().as_raw_nonzero().get(), at_death.map_or(0, Signal::as_raw)];
-    command.arg(ASKED).args(numbers.map(|number| number.to_string())).args(program);
+    command.arg(ASKED).args(numbers.map(|number| number.to_string()));
+    command.arg(descendants.mark.map(|mark| mark.to_string()).unwrap_or_default()).args(program);
     Ok(command)
 }
 
@@ -58,6 +60,7 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     let mut number = || args.next()?.to_str()?.parse().ok();
     let parent = number().and_then(Pid::from_raw)?;
     let at_death = number().and_then(Signal::from_named_raw);
+    let mark = args.next()?.to_str()?.parse().ok();
     let program = args.next()?;
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(at_death) {
@@ -69,6 +72,9 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     // `tenure` may have been killed before this process asked for the parent-death signal.
     if getppid() != Some(parent) {
         return Some(LOST);
+    }
+    if let Some(mark) = mark {
+        descendants::set_mark(mark);
     }
     if terminal::is_for_command()
         && let Some(mut terminal) = terminal::group_of(Some(parent)).and_then(Terminal::open)

@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::process::ExitStatus;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -11,8 +10,9 @@ use tenure::{Error, Loss, Session};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
+use super::descendants::Descendants;
 use super::held::Hold;
-use super::job::Job;
+use super::job::{Job, UnderHold};
 use super::kill_helper::KillHelper;
 use super::launcher;
 use super::signals::Signals;
@@ -21,16 +21,18 @@ use crate::failure::{Exit, Failure, LOST, OTHER};
 use crate::options::{HoldOptions, OnRevocation};
 use crate::output::{HoldEvent, Output};
 
+/// Runs the command, and releases the hold. Calls `on_end` as soon as the command itself has ended.
 pub(crate) async fn command(
     session: &Session,
     hold: Hold,
     options: &HoldOptions,
+    on_end: impl Fn(),
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
     output.hold_aside(HoldEvent::Held, &hold);
     let hold = Arc::new(hold);
-    let ended = watch(session, &hold, options, signals, output).await?;
+    let ended = watch(session, &hold, options, on_end, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
     if ended.was_lost {
         match timeout(2 * KILL, hold.lost()).await {
@@ -39,11 +41,15 @@ pub(crate) async fn command(
         }
         return Ok(Exit::Code(LOST));
     }
-    let mut exit = ended.exit();
-    if matches!(hold, Hold::Slot(_)) && ended.was_told_to_end && exit == Exit::SUCCESS {
-        // Well-behaved programs return 0 after SIGTERM, however much work is left.
-        output.note(format_args!("{}: the command was told to end, so its run does not count as done", hold.name()));
-        exit = signals.told_to_end().map_or(Exit::Code(LOST), Exit::by);
+    let mut exit = ended.exit;
+    // Well-behaved programs return 0 after SIGTERM, however much work is left.
+    if exit == Exit::SUCCESS && ended.was_told_to_end {
+        let received = signals.told_to_end();
+        if matches!(hold, Hold::Slot(_)) || received.is_none() {
+            output
+                .note(format_args!("{}: the command was told to end, so its run does not count as done", hold.name()));
+            exit = received.map_or(Exit::Code(LOST), Exit::by);
+        }
     }
     match hold {
         Hold::Slot(slot) if exit != Exit::SUCCESS => {
@@ -51,6 +57,8 @@ pub(crate) async fn command(
             slot.fail(format!("{told}exit code {}", exit.code())).await;
             Ok(exit)
         }
+        // Two preferred candidates whose commands fail would otherwise resign for each other for ever.
+        Hold::Ranked(term, _) if !ended.was_told_to_end => release(Hold::Leadership(term), exit, signals, output).await,
         hold => release(hold, exit, signals, output).await,
     }
 }
@@ -84,7 +92,13 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
     Err(failure)
 }
 
-fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Output) -> io::Result<Job<'a>> {
+fn start<'a>(
+    under: UnderHold<'a>,
+    command: &[OsString],
+    descendants: Descendants,
+    output: Output,
+) -> io::Result<Job<'a>> {
+    let hold = under.hold;
     let token = hold.token().to_string();
     let lease = format!("{:x}", hold.lease());
     let env = [
@@ -100,7 +114,8 @@ fn start<'a>(session: &Session, hold: &'a Hold, command: &[OsString], output: Ou
         Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
         Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
-    Job::start(launcher::command(command, Some(Signal::KILL))?.envs(env).envs(own), Some((hold, session.ttl())), output)
+    let mut command = launcher::command(command, descendants, Some(Signal::KILL))?;
+    Job::start(command.envs(env).envs(own), descendants, Some(under), output)
 }
 
 fn cannot_start(what: &str) -> impl Fn(io::Error) -> Failure {
@@ -109,21 +124,10 @@ fn cannot_start(what: &str) -> impl Fn(io::Error) -> Failure {
 
 /// How a command has ended.
 struct Outcome {
-    status: ExitStatus,
-    escalation: Escalation,
+    /// How this process ends, unless the hold was lost.
+    exit: Exit,
     was_lost: bool,
     was_told_to_end: bool,
-}
-
-impl Outcome {
-    /// How this process ends, unless the hold was lost.
-    fn exit(&self) -> Exit {
-        match Exit::of(self.status) {
-            Exit::SUCCESS => Exit::SUCCESS,
-            _ if self.escalation > Escalation::Nothing => Exit::Code(LOST),
-            exit => exit,
-        }
-    }
 }
 
 /// Runs the command until it has ended by itself or by the watchdog.
@@ -131,16 +135,19 @@ async fn watch(
     session: &Session,
     hold: &Arc<Hold>,
     options: &HoldOptions,
+    on_end: impl Fn(),
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
-    let job = start(session, hold, &options.command, output);
-    let mut job = job.map_err(cannot_start("a process"))?;
+    let descendants = Descendants::marked();
+    let kill_helper = KillHelper::start(descendants).map_err(cannot_start("a process"))?;
+    let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
+    let mut job = start(under, &options.command, descendants, output).map_err(cannot_start("a process"))?;
     let (escalations, mut done) = unbounded_channel();
     let watch = WatchdogConfig {
         hold: hold.clone(),
-        group: job.group.clone(),
-        kill_helper: KillHelper::start(&job.group).map_err(cannot_start("a process"))?,
+        processes: job.processes.clone(),
+        kill_helper,
         ttl: session.ttl(),
         on_jeopardy: options.on_jeopardy,
         escalations,
@@ -149,16 +156,31 @@ async fn watch(
     let mut lost = hold.lost().fuse();
     let mut requested = hold.revocation_requested().fuse();
     let mut outranked = Box::pin(output.when_outranked(hold).fuse());
+    let mut runs = true;
     loop {
+        let step = async {
+            if runs {
+                return job.command_ended(signals).await;
+            }
+            job.rest_ended(signals).await;
+            Ok(())
+        };
         tokio::select! {
-            ended = job.ended(signals) => break ended?,
+            ended = step => {
+                ended?;
+                if !runs {
+                    break;
+                }
+                runs = false;
+                on_end();
+            }
             asked = &mut requested => {
                 output.revocation(hold, &asked);
                 if options.on_revocation == OnRevocation::Term {
-                    job.end(Signal::TERM);
+                    job.tell(Signal::TERM);
                 }
             }
-            () = &mut outranked => job.end(Signal::TERM),
+            () = &mut outranked => job.tell(Signal::TERM),
             _ = &mut lost => watchdog.wake(),
             Some(escalation) = done.recv() => match escalation {
                 Escalation::Nothing => {}
@@ -167,17 +189,23 @@ async fn watch(
                     hold.name()
                 )),
                 // The watchdog has done so before. This reports a failure.
-                Escalation::Killed => job.end(Signal::KILL),
+                Escalation::Killed => job.tell(Signal::KILL),
             },
         }
     }
     let was_lost = !hold.is_valid();
     let escalation = watchdog.stop();
-    let was_told_to_end = job.group.was_told_to_end();
-    if was_lost || was_told_to_end || escalation > Escalation::Nothing {
-        // Kill what the command has started and left running.
-        job.group.signal(Signal::KILL);
+    let was_lost = was_lost || escalation == Escalation::Killed;
+    if was_lost {
+        job.processes.kill();
     }
-    let status = job.finish(signals)?;
-    Ok(Outcome { status, escalation, was_lost: was_lost || escalation == Escalation::Killed, was_told_to_end })
+    let was_told = job.processes.told().is_some();
+    let was_killed = job.was_killed;
+    let exit = match Exit::of(job.finish(signals)?) {
+        Exit::SUCCESS if was_killed => Exit::Code(LOST),
+        _ if was_told && escalation == Escalation::Asked => Exit::Code(LOST),
+        exit => exit,
+    };
+    let was_told_to_end = was_told || signals.told_to_end().is_some() || signals.command_interrupted;
+    Ok(Outcome { exit, was_lost, was_told_to_end })
 }

@@ -2,8 +2,9 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -30,8 +31,10 @@ pub(crate) const FORWARDED: [Signal; 9] = [
 
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
-    /// The number of the last signal that ends a process, or 0. The handler itself sets it, so it is never late.
+    /// The number of the last SIGINT, SIGQUIT or SIGTERM, or 0. The handler itself sets it, so it is never late.
     ending: Arc<AtomicUsize>,
+    /// The same for SIGHUP, which may turn out to be no request to end.
+    hung_up: Arc<AtomicBool>,
     /// SIGINT has arrived here.
     interrupted: bool,
     /// SIGINT has ended the command while it had the terminal.
@@ -48,20 +51,29 @@ impl Signals {
     pub(crate) fn listen(wanted: &[Signal]) -> io::Result<Self> {
         let ignored = ignored();
         let ending = Arc::new(AtomicUsize::new(0));
+        let hung_up = Arc::new(AtomicBool::new(false));
         let mut streams = Vec::new();
-        for &heard in wanted.iter().filter(|wanted| ignored & (1 << (wanted.as_raw() - 1)) == 0) {
+        for &heard in wanted.iter().filter(|wanted| !ignored.contains(wanted)) {
             streams.push((heard, signal(SignalKind::from_raw(heard.as_raw()))?));
-            if ENDING.contains(&heard) {
+            if heard == Signal::HUP {
+                signal_hook::flag::register(heard.as_raw(), hung_up.clone())?;
+            } else if ENDING.contains(&heard) {
                 signal_hook::flag::register_usize(heard.as_raw(), ending.clone(), heard.as_raw() as usize)?;
             }
         }
-        Ok(Self { streams, ending, interrupted: false, command_interrupted: false, command_ended: None })
+        Ok(Self { streams, ending, hung_up, interrupted: false, command_interrupted: false, command_ended: None })
     }
 
-    /// Returns the last signal that has arrived here and ends a process, even if it was passed on to the command.
+    /// Returns a signal that has arrived here and ends a process, even if it was passed on to the command.
     pub(crate) fn told_to_end(&self) -> Option<Signal> {
         let last = self.ending.load(Ordering::SeqCst);
-        ENDING.into_iter().find(|signal| signal.as_raw() as usize == last)
+        let hang_up = self.hung_up.load(Ordering::SeqCst).then_some(Signal::HUP);
+        ENDING.into_iter().find(|signal| signal.as_raw() as usize == last).or(hang_up)
+    }
+
+    /// Forgets SIGHUP, because the command has survived it.
+    pub(crate) fn forget_hang_up(&self) {
+        self.hung_up.store(false, Ordering::SeqCst);
     }
 
     /// The next one that ends a process and was not for the command. Meanwhile Ctrl-Z stops this process. Ignores the
@@ -102,9 +114,24 @@ impl Signals {
     }
 }
 
-/// Returns the ignored signals, one bit each, or none if this is unknown.
-fn ignored() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+/// Returns the ignored signals, or none if this is unknown. To ask the system directly takes unsafe code.
+fn ignored() -> Vec<Signal> {
+    ignored_by_proc().or_else(ignored_by_shell).unwrap_or_default()
+}
+
+fn ignored_by_proc() -> Option<Vec<Signal>> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    let mask = u64::from_str_radix(mask.trim(), 16).ok()?;
+    Some(FORWARDED.into_iter().filter(|signal| mask & (1 << (signal.as_raw() - 1)) != 0).collect())
+}
+
+/// A shell inherits which signals are ignored, and POSIX does not let it trap those.
+fn ignored_by_shell() -> Option<Vec<Signal>> {
+    let script = r#"for signal; do trap "echo $signal" $signal; kill -$signal $$; done"#;
+    let number = |signal: Signal| signal.as_raw().to_string();
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", script, "sh"]).args(ENDING.map(number)).env_clear().stdin(Stdio::null());
+    let trapped = String::from_utf8(shell.output().ok().filter(|output| output.status.success())?.stdout).ok()?;
+    Some(ENDING.into_iter().filter(|&signal| !trapped.lines().any(|line| line == number(signal))).collect())
 }

@@ -12,12 +12,12 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::child::ProcessGroup;
+use super::child::Processes;
 use super::held::Hold;
 use super::kill_helper::KillHelper;
 use crate::options::OnJeopardy;
 
-/// SIGKILL is sent this long before the deadline, so that the group has ended when the next holder starts.
+/// SIGKILL is sent this long before the deadline, so that the processes have ended when the next holder starts.
 pub(crate) const KILL: Duration = Duration::from_millis(500);
 
 /// The longest sleep, because timers stop while the machine sleeps.
@@ -41,7 +41,7 @@ pub(crate) struct Watchdog {
 /// What the watchdog watches, and what it does.
 pub(crate) struct WatchdogConfig {
     pub(crate) hold: Arc<Hold>,
-    pub(crate) group: Arc<ProcessGroup>,
+    pub(crate) processes: Arc<Processes>,
     pub(crate) kill_helper: KillHelper,
     /// As granted.
     pub(crate) ttl: Duration,
@@ -81,18 +81,13 @@ impl WatchdogConfig {
             if told != Some(deadline) {
                 told = Some(deadline);
                 // Later than the watchdog itself, which may hear of a renewal in the last moment.
-                self.kill_helper.allow(remaining.saturating_sub(KILL / 2));
+                self.kill_helper.allow(self.processes.id, remaining.saturating_sub(KILL / 2));
             }
             let due = due(remaining, self.ttl, self.on_jeopardy);
             match due {
-                Escalation::Killed => {
-                    self.group.signal(Signal::KILL);
-                }
-                // A stopped process must be continued, otherwise it cannot end.
+                Escalation::Killed => self.processes.kill(),
                 Escalation::Asked if done < due => {
-                    for signal in [Signal::TERM, Signal::CONT] {
-                        self.group.signal(signal);
-                    }
+                    self.processes.tell(Signal::TERM);
                 }
                 _ => {}
             }

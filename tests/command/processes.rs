@@ -1,0 +1,295 @@
+//! What becomes of the processes of a command, in each way in which a hold can end.
+#![cfg(all(feature = "cli", target_os = "linux"))]
+
+use std::fs;
+use std::panic::AssertUnwindSafe;
+use std::process::Stdio;
+
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::process::{ChildStderr, ChildStdin, Command};
+
+use crate::cli::{Running, code, program, tenure};
+use crate::common::proxy::Mode;
+use crate::common::{TestResult, World, get, on_etcd, soon, until};
+use crate::fleet::forget_all;
+
+const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
+
+/// Many processes start at once.
+const PATIENT: &str = "--dial-timeout=60s --command-timeout=60s";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum End {
+    ByItself,
+    CommandKilled,
+    Sigterm,
+    Revocation,
+    Outage,
+    KeyDeleted,
+    TenureKilled,
+    TenureStopped,
+}
+
+/// What the command has started.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Left {
+    Nothing,
+    CleansUp,
+    IgnoresSigterm,
+    OwnGroup,
+    Daemon,
+}
+
+impl Left {
+    /// Prints its id, and lives until the input of `tenure` ends. It has neither its parent nor its variables any more.
+    fn script(self) -> String {
+        let (wrapper, trap) = match self {
+            Self::Nothing => return "echo 0".to_owned(),
+            Self::CleansUp => ("", r#"trap "echo cleaning; read word; exit" TERM;"#),
+            Self::IgnoresSigterm => ("", r#"trap "" TERM;"#),
+            Self::OwnGroup => ("timeout 600", ""),
+            Self::Daemon => ("setsid", ""),
+        };
+        format!("exec 3<&0; (env -i {wrapper} sh -c '{trap} echo $$; read word' <&3 &)")
+    }
+}
+
+/// `tenure` with a script that runs. Dropping this ends all processes of the script.
+struct Script {
+    running: Running,
+    input: Option<ChildStdin>,
+    notes: Lines<BufReader<ChildStderr>>,
+}
+
+impl Script {
+    fn start(mut command: Command, script: &str) -> TestResult<Self> {
+        command.args(["--", "sh", "-c", script]).stdin(Stdio::piped()).stderr(Stdio::piped());
+        let mut running = Running::start(command)?;
+        let notes = BufReader::new(running.child.stderr.take().ok_or("it is piped")?).lines();
+        Ok(Self { input: running.child.stdin.take(), running, notes })
+    }
+
+    async fn note(&mut self, part: &str) -> TestResult<String> {
+        loop {
+            let note = soon("a note", self.notes.next_line()).await?.ok_or("it has ended")?;
+            if note.contains(part) {
+                return Ok(note);
+            }
+        }
+    }
+}
+
+fn words(world: &World, line: &str) -> Command {
+    tenure(world, &line.split_whitespace().collect::<Vec<_>>())
+}
+
+fn lives(process: &str) -> bool {
+    fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+async fn signal(signal: &str, process: &str) -> TestResult {
+    assert!(Command::new("kill").args([signal, process]).status().await?.success());
+    Ok(())
+}
+
+async fn cell(world: &World, end: End, left: Left) -> TestResult {
+    let name = format!("{end:?}-{left:?}");
+    // Each row and each column has every kind of hold.
+    let hold = ["lock NAME", "elect NAME value", "once NAME monday", "lock --number=1 NAME"];
+    let hold = hold[(end as usize + left as usize) % hold.len()].replace("NAME", &name);
+    let ttl = if matches!(end, End::Outage | End::TenureStopped) { "10s" } else { "120s" };
+    let is_told = matches!(end, End::CommandKilled | End::Sigterm | End::Revocation);
+    let bound = if is_told && left == Left::IgnoresSigterm { "--kill-after=3s" } else { "" };
+    let detour = world.detour()?;
+    let line = format!("{hold} --ttl={ttl} --on-revocation=term {bound} {PATIENT} --endpoints={}", detour.endpoint);
+    let script = format!("trap 'exit 0' TERM USR1; echo $$; {}; read word", left.script());
+    let mut script = Script::start(words(world, &line), &script)?;
+    let command = script.running.line().await?;
+    let other = script.running.line().await?;
+    let key = world.keys(&format!("{name}/")).await.pop().ok_or("it holds")?;
+    let holds = async || !world.keys(&key).await.is_empty();
+
+    match end {
+        End::ByItself => signal("-USR1", &command).await?,
+        End::CommandKilled => signal("-KILL", &command).await?,
+        End::Sigterm => script.running.signal("-TERM").await?,
+        End::Revocation => {
+            let session = world.session().await?;
+            session.election(key.rsplit_once('/').ok_or("a key")?.0).request_revocation("test").await?;
+            script.note("asks you to release it").await?;
+        }
+        End::Outage => detour.link.set(Mode::Freeze),
+        End::KeyDeleted => drop(world.client().delete(&*key, None).await?),
+        End::TenureKilled => script.running.signal("-KILL").await?,
+        End::TenureStopped => script.running.signal("-STOP").await?,
+    }
+
+    if left == Left::CleansUp && (is_told || end == End::Outage) {
+        script.running.says("cleaning").await?;
+    }
+    if left == Left::CleansUp && is_told {
+        script.note("until its other processes have ended").await?;
+        assert!(lives(&other) && holds().await, "the hold lasts while it cleans up");
+        script.input = None;
+    }
+    let stays = left == Left::Daemon || (end == End::ByItself && left != Left::Nothing);
+    if matches!(end, End::KeyDeleted | End::TenureKilled) {
+        until("they have ended", async || !lives(&command) && (stays || !lives(&other))).await;
+    } else {
+        until("the hold has ended", async || !holds().await).await;
+    }
+    assert_eq!((lives(&command), lives(&other)), (false, stays), "who lives when the next holder can begin");
+
+    detour.link.set(Mode::Pass);
+    if end == End::TenureStopped {
+        script.running.signal("-CONT").await?;
+    }
+    let expected = match end {
+        End::ByItself => 0,
+        End::CommandKilled | End::TenureKilled => 137,
+        End::Sigterm if left == Left::IgnoresSigterm => 125,
+        End::Sigterm if hold.starts_with("once") => 143,
+        End::Sigterm => 0,
+        End::Revocation | End::Outage | End::KeyDeleted | End::TenureStopped => 125,
+    };
+    script.running.ends_with(expected).await?;
+    assert_eq!(lives(&other), stays);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_processes_of_a_command_end_before_its_hold() -> TestResult {
+    use {End::*, Left::*};
+    on_etcd(async |world: &World| {
+        let ends = [Outage, TenureStopped, ByItself, CommandKilled, Sigterm, Revocation, KeyDeleted, TenureKilled];
+        let lefts = [Nothing, CleansUp, IgnoresSigterm, OwnGroup, Daemon];
+        let cells = ends.into_iter().flat_map(|end| lefts.map(|left| (end, left)));
+        let tried =
+            cells.map(async |(end, left)| match AssertUnwindSafe(cell(world, end, left)).catch_unwind().await {
+                Ok(Ok(())) => None,
+                Ok(Err(error)) => Some(format!("{end:?}, {left:?}: {error}")),
+                Err(_) => Some(format!("{end:?}, {left:?}")),
+            });
+        let failures: Vec<_> = stream::iter(tried).buffer_unordered(15).collect().await;
+        assert_eq!(failures.into_iter().flatten().collect::<Vec<_>>(), [""; 0]);
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_check_fails_as_soon_as_the_command_has_ended() -> TestResult {
+    on_etcd(async |world: &World| {
+        let elect = words(world, "elect --check=127.0.0.1:0 name value");
+        let mut script = Script::start(elect, &format!("echo $$; {}; read word", Left::IgnoresSigterm.script()))?;
+        let note = script.note("answering checks").await?;
+        let address = note.split('/').nth(2).ok_or("an address")?;
+        let server = script.running.line().await?;
+        script.running.line().await?;
+        signal("-TERM", &server).await?;
+        script.note("until its other processes have ended").await?;
+        assert!(get(address, "/").await?.starts_with("HTTP/1.1 503"));
+        assert_eq!(world.keys("name/").await.len(), 1);
+        script.input = None;
+        script.running.ends_with(143).await
+    })
+    .await
+}
+
+/// Servers reload their files after SIGHUP, and jobs reopen their logs.
+#[tokio::test]
+async fn a_hang_up_that_the_command_survives_is_no_request_to_end() -> TestResult {
+    on_etcd(async |world: &World| {
+        let reloads = async |line: &str, code: i32| -> TestResult<Script> {
+            let helper = "exec 3<&0; (trap '' HUP; echo ready; read word <&3) &";
+            let script = format!("trap 'sleep 2; echo reloaded; exit {code}' HUP; {helper} wait");
+            let mut script = Script::start(words(world, line), &script)?;
+            script.running.says("ready").await?;
+            script.running.signal("-HUP").await?;
+            script.running.says("reloaded").await?;
+            Ok(script)
+        };
+        let (mut server, mut job, mut schedule) = tokio::try_join!(
+            reloads("elect server value", 1),
+            reloads("once job monday", 0),
+            reloads("once --every=1s schedule", 0)
+        )?;
+        server.running.ends_with(1).await?;
+        job.running.ends_with(0).await?;
+        assert_eq!(code(world, &["once", "job", "monday", "--", "false"]).await?.0, Some(0), "it has run");
+        schedule.running.says("ready").await?;
+        schedule.running.signal("-TERM").await?;
+        schedule.running.ends_with(143).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+/// What a script starts in the background ignores SIGINT, and what it starts with `nohup` ignores SIGHUP.
+#[tokio::test]
+async fn a_process_that_ignores_the_signal_gets_sigterm_after_the_command() -> TestResult {
+    on_etcd(async |world: &World| {
+        for (signal, expected) in [("INT", 130), ("HUP", 129)] {
+            let script = format!("exec 3<&0; (trap '' {signal}; echo ready; read word <&3) & read word");
+            let mut script = Script::start(words(world, "lock name"), &script)?;
+            script.running.says("ready").await?;
+            script.running.signal(&format!("-{signal}")).await?;
+            script.running.ends_with(expected).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn kill_after_bounds_the_command_itself() -> TestResult {
+    on_etcd(async |world: &World| {
+        let lock = words(world, "lock --kill-after=100ms name");
+        let mut script = Script::start(lock, "trap '' TERM; echo ready; read word")?;
+        script.running.says("ready").await?;
+        script.running.signal("-TERM").await?;
+        script.note("--kill-after").await?;
+        script.running.ends_with(137).await
+    })
+    .await
+}
+
+/// Two locks are two calls of `tenure`. Neither the end of one command nor that of the outer `tenure` hits the wrong one.
+#[tokio::test]
+async fn each_tenure_ends_the_processes_of_its_own_command() -> TestResult {
+    on_etcd(async |world: &World| {
+        let script = format!("{}; read word", Left::OwnGroup.script());
+        let mut beside = Script::start(words(world, "lock beside"), &script)?;
+        let mut nested = Script::start(tenure(world, &["lock", "outer", "--", TENURE, "lock", "inner"]), &script)?;
+        let (bystander, inner) = (beside.running.line().await?, nested.running.line().await?);
+        nested.running.signal("-KILL").await?;
+        until("it has ended", async || !lives(&inner)).await;
+        assert!(lives(&bystander));
+        beside.running.signal("-TERM").await?;
+        beside.running.ends_with(143).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+/// macOS and the BSDs have no `/proc`.
+#[tokio::test]
+async fn nohup_protects_a_command_without_proc() -> TestResult {
+    let hide = format!("mount -t tmpfs none /proc && mkdir /proc/self && ln -s {TENURE} /proc/self/exe && exec \"$@\"");
+    let unshare = ["--mount", "sh", "-c", &hide, "sh"];
+    if !Command::new("unshare").args(unshare).arg("true").status().await.is_ok_and(|status| status.success()) {
+        println!("skipped: this user may not make a mount namespace");
+        return Ok(());
+    }
+    on_etcd(async |world: &World| {
+        let mut lock = program("unshare", world, &unshare);
+        lock.args(["nohup", TENURE, "lock", "name"]);
+        let mut script = Script::start(lock, "trap 'exit 7' TERM; echo ready; read word")?;
+        script.running.says("ready").await?;
+        script.running.signal("-HUP").await?;
+        script.running.signal("-TERM").await?;
+        script.running.ends_with(7).await
+    })
+    .await
+}
