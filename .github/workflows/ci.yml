@@ -42,6 +42,27 @@ jobs:
       - run: scripts/oldest
       - run: cargo +1.88 check --locked --all-features --all-targets
 
+  other-systems:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { target: aarch64-apple-darwin, features: cli }
+          - { target: x86_64-unknown-freebsd, features: cli }
+          - { target: i686-unknown-linux-musl, features: cli }
+          - { target: x86_64-pc-windows-msvc, features: fake }
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/setup
+      - run: rustup target add ${{ matrix.target }}
+      - run: cargo check --locked --target ${{ matrix.target }} --features ${{ matrix.features }}
+        env:
+          # Nothing is linked, so ring's C code needs no compiler for the target.
+          TARGET_CC: "true"
+          TARGET_AR: "true"
+
   other-etcds:
     runs-on: ubuntu-latest
     timeout-minutes: 30
