@@ -13,6 +13,7 @@
 //! | [`handle`], [`builder`] | What does the user hold? How is a session opened, and which tasks start then? |
 //! | [`core`](mod@core) | What do these tasks share? |
 //! | [`lease`], [`health`] | When does a lease end? What does the user see of that? |
+//! | [`lease::dir`] | How does a lease end at once when its process has crashed? |
 //! | [`renewal`] | How is the lease granted, renewed and replaced? |
 //! | [`close`] | What is dropped and revoked at the end, and in which order? |
 //! | [`fence`] | How are late requests made void? |

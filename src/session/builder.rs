@@ -1,5 +1,6 @@
 //! Opening a session.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -13,6 +14,7 @@ use super::core::{Core, Phase};
 use super::direct::Direct;
 use super::driver::state::DriverShared;
 use super::handle::Session;
+use super::lease::dir::LeaseDir;
 use super::per_name::PerName;
 use super::renewal::Renewer;
 use super::renewal::thread::Isolation;
@@ -38,6 +40,7 @@ pub struct SessionBuilder {
     isolation: Option<Isolation>,
     patience: Option<Duration>,
     direct: Option<Direct>,
+    lease_dir: Option<PathBuf>,
 }
 
 impl Session {
@@ -171,11 +174,12 @@ impl SessionBuilder {
             isolation: None,
             patience: None,
             direct: None,
+            lease_dir: None,
         }
     }
 
     /// Sets the time to live (TTL) of the lease: after a crash, others wait this long for the locks. The default is 10
-    /// s.
+    /// s. With a [`lease_dir`](Self::lease_dir), they wait only if the machine or the network fails, or the process hangs.
     ///
     /// The TTL is in whole seconds. If it is below etcd's minimum (2 s with etcd's default settings), the session uses
     /// the minimum. With 10 s, no lock is lost while etcd elects a new leader.
@@ -275,6 +279,42 @@ impl SessionBuilder {
         self
     }
 
+    /// Keeps a locked file for each lease in the directory `path`, so that a crash of this process costs others
+    /// milliseconds instead of the TTL. By default there is none.
+    ///
+    /// The kernel unlocks the file when the process has ended, however it ends. The next session that opens with this
+    /// directory then revokes the lease, in the background. `tenure reap` does the same without a restart. A process that
+    /// is only stopped or blocked keeps its lease until the TTL has passed.
+    ///
+    /// The directory must exist, on a local file system of a Unix, and outlast the process. Processes can share it if they
+    /// use the same etcd. The session removes its file when the lease has ended, and leaves other files alone. If the file
+    /// cannot be written later, or is deleted, the session logs a warning, and a crash costs the TTL again.
+    ///
+    /// **The next holder may begin while the last writes of the dead one are on their way, and while its child processes
+    /// run.** The TTL was a pause for these. [Fencing](crate::guide::fencing) covers both.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let endpoints = etcd.endpoints();
+    /// # let temporary = tempfile::tempdir()?;
+    /// # let runtime_directory = temporary.path();
+    /// use tenure::SessionBuilder;
+    ///
+    /// // Such as /run/scheduler, or an `emptyDir` in a pod.
+    /// let session = SessionBuilder::connect(endpoints).lease_dir(runtime_directory).open().await?;
+    /// # session.close().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn lease_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.lease_dir = Some(path.into());
+        self
+    }
+
     /// Opens the session.
     ///
     /// # Errors
@@ -282,7 +322,7 @@ impl SessionBuilder {
     /// - [`Error::InvalidOption`] if an endpoint is not a URI; if the TTL is zero, not in whole seconds or above
     ///   9,000,000,000 s; if the namespace is not valid; or if the endpoints for [`isolated`](Self::isolated) are not
     ///   valid or belong to another cluster; or if the socket for [`direct`](Self::direct) cannot be bound, or its
-    ///   address for others is not known.
+    ///   address for others is not known; or if the [`lease_dir`](Self::lease_dir) cannot be used.
     /// - [`Error::Etcd`] if etcd refuses, or cannot be reached within the [`patience`](Self::patience).
     /// - [`Error::Closed`] if the runtime shuts down meanwhile.
     ///
@@ -318,6 +358,10 @@ impl SessionBuilder {
     async fn start(self) -> Result<Session> {
         telemetry::describe();
         let identity = self.identity.unwrap_or_else(default_identity);
+        let lease_dir = match &self.lease_dir {
+            Some(path) => Some(LeaseDir::open(path, &identity, self.ttl).await?),
+            None => None,
+        };
         let connected = self.connection.open(self.patience).await?;
         let call_limit = (self.ttl / 2).clamp(Duration::from_secs(1), CALL_LIMIT);
         let requests = Requests::new(connected, call_limit);
@@ -331,6 +375,7 @@ impl SessionBuilder {
             identity: identity.into(),
             namespace: self.namespace.into(),
             ttl: self.ttl,
+            lease_dir: lease_dir.clone(),
             phase: channel::Sender::new(Phase::Between { last: 0, refusal: None }),
             health: channel::Sender::new(health::Health::Safe),
             watches: watch::Watches::default(),
@@ -345,6 +390,9 @@ impl SessionBuilder {
             runtime: tokio::runtime::Handle::current(),
         });
         let session = Session::new(core.clone());
+        if let Some(dir) = lease_dir {
+            tokio::spawn(core.closing.clone().run_until_cancelled_owned(dir.reap(core.requests.clone())));
+        }
         match self.isolation {
             Some(isolation) => isolation.begin(&core, self.patience).await?,
             None => {
@@ -372,6 +420,7 @@ impl fmt::Debug for SessionBuilder {
             .field("ttl", &self.ttl)
             .field("identity", &self.identity)
             .field("namespace", &self.namespace)
+            .field("lease_dir", &self.lease_dir)
             .field("isolated", &self.isolation.is_some())
             .finish_non_exhaustive()
     }

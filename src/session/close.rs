@@ -35,5 +35,7 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
     };
     if timeout(expires_in, revoked).await.is_err() {
         tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
+    } else {
+        lease.discard_file().await;
     }
 }

@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use super::direct::handover::DirectHandover;
 use super::driver::state::DriverShared;
 use super::health::Health;
+use super::lease::dir::LeaseDir;
 use super::lease::{Lease, Revoker};
 use super::per_name::PerName;
 use super::watch::Watches;
@@ -32,6 +33,7 @@ pub(crate) struct Core {
     pub(super) fence_value: Arc<str>,
     pub(super) namespace: Box<str>,
     pub(super) ttl: Duration,
+    pub(super) lease_dir: Option<Arc<LeaseDir>>,
     pub(super) phase: channel::Sender<Phase>,
     pub(super) health: channel::Sender<Health>,
     pub(crate) watches: Watches,

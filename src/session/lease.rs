@@ -1,16 +1,20 @@
 //! One lease: its deadline, its fence key, and how it ended. A key belongs to the lease under which it was created, not
 //! to the session's newest one.
 
+pub(super) mod dir;
+mod evidence;
+mod file;
 pub(super) mod times;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use self::file::{LeaseFile, discard};
 use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment};
@@ -38,6 +42,8 @@ pub(crate) struct Lease {
     /// The history in which the lease was granted.
     epoch: Epoch,
     revoker: Revoker,
+    /// Its file in the [lease directory](dir), if the session has one.
+    file: OnceLock<Arc<LeaseFile>>,
 }
 
 /// What is needed to revoke a lease in the background.
@@ -73,6 +79,7 @@ impl Lease {
             over: CancellationToken::new(),
             epoch,
             revoker,
+            file: OnceLock::new(),
         }
     }
 
@@ -144,6 +151,11 @@ impl Lease {
         self.over.cancelled().await;
     }
 
+    /// Removes its file. Call it when etcd has said that the lease is gone.
+    pub(super) async fn discard_file(&self) {
+        discard(self.file.get().map(Arc::as_ref)).await;
+    }
+
     /// Its keys in etcd are not as the session left them: the history was rewound.
     pub(crate) fn mark_rewound(&self) {
         self.epoch.end();
@@ -181,6 +193,7 @@ impl Drop for Lease {
         let closing = self.revoker.closing.clone();
         let id = self.id;
         let may_have_keys = self.fence() != 0;
+        let file = self.file.take();
         self.revoker.runtime.spawn(async move {
             if !may_have_keys {
                 let _ = requests.call(requests.client.lease_client().revoke(id)).await;
@@ -192,7 +205,7 @@ impl Drop for Lease {
                 sleep(requests.call_limit).await;
             };
             tokio::select! {
-                _ = requests.revoke_lost(id) => {}
+                _ = requests.revoke_lost(id) => discard(file.as_deref()).await,
                 () = over => {}
             }
         });

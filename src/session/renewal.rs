@@ -65,6 +65,9 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
             break;
         }
         tracing::warn!(lease = lease.id, %loss, "the session lost its lease and asks for a new one");
+        if loss == Loss::Revoked {
+            lease.discard_file().await;
+        }
         if loss == Loss::Expired {
             // If etcd is overloaded, thousands of sessions come back at this moment.
             core.budget.stop_copies();
@@ -152,10 +155,11 @@ async fn watchdog(Renewer { core, requests }: &Renewer, lease: &Lease, failure: 
 impl Renewer {
     /// Asks for a lease and puts its fence key, within `limit`.
     pub(super) async fn grant(&self, limit: Duration) -> Result<Arc<Lease>> {
+        let file = if let Some(dir) = &self.core.lease_dir { dir.create().await } else { None };
         let until = Instant::now() + limit;
         // We choose the id. If etcd's answer is lost, we can ask for the same lease again, or revoke it. The time of
         // the lease counts from the first try.
-        let id = random_id();
+        let id = file.as_ref().map_or_else(random_id, |file| file.lease);
         let sent = Moment::now();
         let core = &self.core;
         let epoch = core.kv.epoch();
@@ -196,6 +200,9 @@ impl Renewer {
                 }
                 return Err(error);
             }
+        }
+        if let Some((dir, file)) = core.lease_dir.as_ref().zip(file) {
+            dir.attach(file, &lease).await;
         }
         for reach in [&self.requests.reach, &core.requests.reach].into_iter().flatten() {
             reach.remember_lease(id);

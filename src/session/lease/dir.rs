@@ -1,0 +1,142 @@
+//! The lease directory of a session: it has a locked file for each lease, and the files that dead processes have left.
+//!
+//! 1. The [`Lease`] owns its file, and every guard owns the lease. So the file is locked while a guard exists, whatever
+//!    becomes of the session and its runtime.
+//! 2. After the session has opened, a failure here costs only speed: a lease without a file expires as any other does.
+
+use std::io;
+use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Lease;
+use super::evidence::{self, DeadLease, Finding};
+use super::file::{LeaseFile, on_disk};
+use crate::client::connect::CALL_LIMIT;
+use crate::client::requests::Requests;
+use crate::error::{Error, Result};
+use crate::printable::printable;
+
+/// The pauses before a file that is locked is examined again. A supervisor may start this process while the last one is
+/// still ending.
+const PAUSES: [Duration; 4] =
+    [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
+
+pub(crate) struct LeaseDir {
+    path: PathBuf,
+    identity: String,
+    /// How long a new lease waits for the disk.
+    limit: Duration,
+    /// The last lease has no file, and a warning has said so.
+    has_warned: AtomicBool,
+}
+
+impl LeaseDir {
+    /// Checks that files can be listed, locked and written in `path`.
+    pub(crate) async fn open(path: &Path, identity: &str, ttl: Duration) -> Result<Arc<Self>> {
+        let unusable = |error| Error::InvalidOption { option: "lease_dir", reason: format!("{path:?}: {error}") };
+        // The process may change its working directory.
+        let path = path::absolute(path).map_err(unusable)?;
+        let limit = (ttl / 4).min(CALL_LIMIT);
+        let dir = Arc::new(Self { path, identity: identity.to_owned(), limit, has_warned: AtomicBool::new(false) });
+        let checked = dir.clone();
+        on_disk(CALL_LIMIT, move || checked.check()).await.map_err(unusable)?;
+        Ok(dir)
+    }
+
+    fn check(&self) -> io::Result<()> {
+        evidence::list(&self.path)?;
+        let file = LeaseFile::create(&self.path)?;
+        file.fill(&self.identity)?;
+        evidence::remove(&file.path)
+    }
+
+    /// Returns the file for the next lease.
+    pub(crate) async fn create(&self) -> Option<LeaseFile> {
+        let path = self.path.clone();
+        match on_disk(self.limit, move || LeaseFile::create(&path)).await {
+            Ok(file) => Some(file),
+            Err(error) => {
+                self.warn(&error);
+                None
+            }
+        }
+    }
+
+    /// Gives a lease its file, when etcd has granted it and before anything is held under it.
+    pub(crate) async fn attach(self: &Arc<Self>, file: LeaseFile, lease: &Lease) {
+        assert_eq!(file.lease, lease.id);
+        let path = file.path.clone();
+        let file = lease.file.get_or_init(|| Arc::new(file)).clone();
+        let dir = self.clone();
+        if let Err(error) = on_disk(self.limit, move || file.fill(&dir.identity)).await {
+            return self.warn(&error);
+        }
+        self.has_warned.store(false, Ordering::Relaxed);
+        tokio::spawn(lease.over.clone().run_until_cancelled_owned(self.clone().miss(path, lease.ttl)));
+    }
+
+    /// Warns when somebody has deleted the file, such as a cleaner of temporary files.
+    async fn miss(self: Arc<Self>, file: PathBuf, period: Duration) {
+        loop {
+            sleep(period).await;
+            let file = file.clone();
+            if let Ok(false) = on_disk(period, move || file.try_exists()).await {
+                return self.warn(&io::Error::other("the file was deleted"));
+            }
+        }
+    }
+
+    fn warn(&self, error: &io::Error) {
+        let has_warned = self.has_warned.swap(true, Ordering::Relaxed);
+        if !has_warned {
+            let dir = self.path.display();
+            tracing::warn!(%dir, %error, "the lease has no file: if this process crashes, others wait for the TTL");
+        }
+    }
+
+    /// Revokes the leases of dead processes. It waits while etcd is away: the caller limits the time.
+    pub(crate) async fn reap(self: Arc<Self>, requests: Requests) {
+        let mut failure = None;
+        let path = self.path.clone();
+        let mut files = on_disk(CALL_LIMIT, move || evidence::list(&path)).await.unwrap_or_else(|error| {
+            failure = Some(error);
+            Vec::new()
+        });
+        let mut pauses = PAUSES.into_iter();
+        loop {
+            let mut locked = Vec::new();
+            for file in files {
+                match reap_file(&file, &requests).await {
+                    Ok(Finding::Locked) => locked.push(file),
+                    Ok(Finding::Dead(_) | Finding::Nothing) => {}
+                    Err(error) => failure = Some(error),
+                }
+            }
+            files = locked;
+            let Some(pause) = pauses.next().filter(|_| !files.is_empty()) else { break };
+            sleep(pause).await;
+        }
+        if let Some(error) = failure {
+            let dir = self.path.display();
+            tracing::warn!(%dir, %error, "cannot reap a lease: if its process has ended, others wait for the TTL");
+        }
+    }
+}
+
+/// Revokes the lease of `file` if its owner has ended. If etcd refuses, the file stays for a reaper with more permissions.
+/// Once the lease has expired, etcd refuses nobody.
+async fn reap_file(file: &Path, requests: &Requests) -> io::Result<Finding> {
+    let path = file.to_owned();
+    let finding = on_disk(CALL_LIMIT, move || evidence::examine(&path)).await?;
+    if let Finding::Dead(DeadLease { id, identity }) = &finding {
+        requests.revoke(*id).await.map_err(io::Error::other)?;
+        tracing::info!(lease = id, identity = &*printable(identity), "the lease of a dead process has ended");
+        let path = file.to_owned();
+        on_disk(CALL_LIMIT, move || evidence::remove(&path)).await?;
+    }
+    Ok(finding)
+}
