@@ -15,6 +15,7 @@ mod operations;
 mod permissions;
 mod processes;
 mod promises;
+mod reap;
 mod serve;
 mod shown;
 mod terminal;

@@ -33,7 +33,7 @@ async fn permit(client: &mut Client, permission: PermissionType, prefix: &str) -
 }
 
 /// Runs `test` where `user`, whose password is `secret`, has exactly the permissions of the guide.
-async fn with_role(test: impl AsyncFnOnce(&World, Client) -> TestResult) -> TestResult {
+pub(crate) async fn with_role(test: impl AsyncFnOnce(&World, Client) -> TestResult) -> TestResult {
     with_role_on(Etcd::start(), test).await
 }
 

@@ -21,6 +21,7 @@ const ONCE_EXAMPLES: &str = include_str!("help/once.txt");
 const SERVE_EXAMPLES: &str = include_str!("help/serve.txt");
 const TOP_REFERENCE: &str = include_str!("help/top.txt");
 const REVOKE_EXAMPLES: &str = include_str!("help/revoke.txt");
+const REAP_EXAMPLES: &str = include_str!("help/reap.txt");
 
 /// SIGTERM is sent a quarter of the TTL before the deadline, and SIGKILL half a second before it. With a TTL of 2 s
 /// there would be no time between them.
@@ -197,6 +198,15 @@ pub(crate) enum Action {
     /// `etcdctl lock` continues while the next holder works.
     #[command(after_help = REVOKE_EXAMPLES, after_long_help = REVOKE_EXAMPLES)]
     Revoke(Revoke),
+    /// End the leases of processes that have crashed, so that nobody waits for their TTL
+    ///
+    /// A process with a lease directory keeps a file locked there, and the kernel unlocks it when the process has ended.
+    /// This command revokes the leases of such files, prints whose they were, and removes the files. A process that is only
+    /// stopped keeps its lease, and a copy of a file ends none.
+    ///
+    /// Run it on the same machine. In etcd it needs the write permissions of those processes.
+    #[command(after_help = REAP_EXAMPLES, after_long_help = REAP_EXAMPLES)]
+    Reap(Reap),
     /// Print shell completions
     Completions {
         /// The shell.
@@ -244,6 +254,15 @@ pub(crate) struct Revoke {
     /// Your identity, which the holders see [default: HOST:PID].
     #[arg(long)]
     pub(crate) identity: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Reap {
+    /// The lease directory of the processes.
+    pub(crate) dir: PathBuf,
+    /// Keep doing so until a signal ends it, and wait for etcd however long it is away. For a sidecar.
+    #[arg(long)]
+    pub(crate) follow: bool,
 }
 
 #[derive(Debug, Args)]

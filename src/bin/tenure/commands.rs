@@ -9,7 +9,7 @@
 //! | [`claim`], [`schedule`] | What do `once --try` and `once --every` add? |
 //! | [`check`], [`listener`] | What does `elect --check` answer, and to how many connections? |
 //! | [`group`] | What do `join`, `members` and `partitions` do? |
-//! | [`observe`], [`revoke`] | What do the subcommands of these names do? |
+//! | [`observe`], [`reap`], [`revoke`] | What do the subcommands of these names do? |
 //! | [`list`], [`top`], [`serve`] | How are the queues shown: once, live in a terminal, and in a browser? |
 
 pub(crate) mod acquire;
@@ -22,6 +22,7 @@ mod limit;
 pub(crate) mod list;
 mod listener;
 pub(crate) mod observe;
+pub(crate) mod reap;
 pub(crate) mod revoke;
 mod schedule;
 pub(crate) mod serve;

@@ -12,6 +12,10 @@ mod cluster;
 mod commands;
 mod connect;
 mod etcdctl;
+/// A file of the library, which does not export it.
+#[path = "../../session/lease/evidence.rs"]
+#[expect(dead_code, unused_imports, reason = "the command owns no file")]
+mod evidence;
 mod failure;
 mod files;
 mod log;
@@ -34,7 +38,7 @@ use rustix::process::Signal;
 use tenure::Endpoints as _;
 
 use args::{Action, Arguments, Common};
-use commands::{acquire, elect, group, list, observe, revoke, serve, top};
+use commands::{acquire, elect, group, list, observe, reap, revoke, serve, top};
 use failure::{Exit, Failure, USAGE};
 use output::Output;
 use process::{kill_helper, launcher, terminal};
@@ -85,6 +89,7 @@ async fn dispatch(common: &Common, action: Action, output: Output) -> Result<Exi
         Action::Serve(serve) => serve::serve(common, serve, output).await,
         Action::Top(top) => top::top(common, top, output).await,
         Action::Revoke(revoke) => revoke::revoke(common, revoke, output).await,
+        Action::Reap(reap) => reap::reap(common, reap, output).await,
         Action::Completions { shell } => completions(shell).await,
         Action::Man { command } => man(command.as_deref()).await,
     }

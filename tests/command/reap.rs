@@ -1,0 +1,493 @@
+//! A lease directory and `tenure reap`: the lease of a dead process ends at once, and that of a living one never does.
+//!
+//! The leases last longer than any test waits. So if one ends, somebody has revoked it.
+#![cfg(feature = "cli")]
+
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use std::{env, fs, io, process, thread};
+
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+use tempfile::{TempDir, tempdir};
+use tenure::etcd_client::Permission;
+use tenure::{Error, Loss, Session, SessionBuilder, connect_options};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::Command;
+use tokio::runtime::Builder;
+
+use crate::cli::{Running, code, output, program, tenure};
+use crate::common::log::Log;
+use crate::common::{LONG, TestResult, World, equals, holds, on_both, on_etcd, soon, until};
+use crate::permissions::with_role;
+
+/// The test that plays a holder if it is started again with [`DIR`].
+const PLAYER: [&str; 3] = ["--exact", "reap::a_crash_ends_the_lease_at_once", "--nocapture"];
+const DIR: &str = "HOLDER_DIR";
+
+/// Holds a lock, prints each lease under which it does, and does what the next line of its input says.
+fn play(dir: &str) -> TestResult {
+    let name = env::var("HOLDER_NAME")?;
+    let mut options = connect_options();
+    if let Ok(password) = env::var("HOLDER_PASSWORD") {
+        options = options.with_user("user", password);
+    }
+    let builder = SessionBuilder::connect_with(env::var("ETCDCTL_ENDPOINTS")?, options).patience(LONG);
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let session = runtime.block_on(builder.ttl(LONG).identity(&name).lease_dir(dir).open())?;
+    let mut guard = runtime.block_on(session.mutex(&name).lock())?;
+    println!("holds {:x}", guard.lease());
+    let mut runtime = Some(runtime);
+    for order in io::stdin().lines() {
+        match &*order? {
+            "abort" => process::abort(),
+            "exit" => process::exit(3),
+            "panic" => panic!("as it was told"),
+            "block" => drop(runtime.as_ref().expect("it runs").spawn(async { thread::sleep(LONG) })),
+            "shut down" => drop(runtime.take()),
+            "spawn" => drop(process::Command::new("cat").stdout(Stdio::null()).spawn()?),
+            "lock again" => {
+                let runtime = runtime.as_ref().expect("it runs");
+                runtime.block_on(guard.lost());
+                guard = runtime.block_on(session.mutex(&name).lock())?;
+                println!("holds {:x}", guard.lease());
+            }
+            order => panic!("{order}?"),
+        }
+        println!("done");
+    }
+    Ok(())
+}
+
+/// A process that holds a lock, and has a directory.
+struct Holder {
+    process: Running,
+    input: tokio::process::ChildStdin,
+    lease: i64,
+}
+
+impl Holder {
+    fn command(mut command: Command, dir: &Path, name: &str) -> Command {
+        command.args(PLAYER).env(DIR, dir).env("HOLDER_NAME", name);
+        // A core dump lands in the working directory.
+        command.current_dir(dir).stdin(Stdio::piped()).stderr(Stdio::null());
+        command
+    }
+
+    async fn start(world: &World, dir: &Path, name: &str) -> TestResult<Self> {
+        Self::of(Self::command(this_program(world)?, dir, name)).await
+    }
+
+    async fn of(command: Command) -> TestResult<Self> {
+        let mut process = Running::start(command)?;
+        let input = process.child.stdin.take().expect("it is piped");
+        let mut holder = Self { process, input, lease: 0 };
+        holder.holds().await?;
+        Ok(holder)
+    }
+
+    async fn holds(&mut self) -> TestResult {
+        loop {
+            if let Some((_, lease)) = self.process.line().await?.split_once("holds ") {
+                self.lease = i64::from_str_radix(lease, 16)?;
+                return Ok(());
+            }
+        }
+    }
+
+    async fn tell(&mut self, order: &str) -> TestResult {
+        Ok(self.input.write_all(format!("{order}\n").as_bytes()).await?)
+    }
+
+    async fn kill(&mut self) -> TestResult {
+        Ok(self.process.child.kill().await?)
+    }
+
+    async fn has_lease(&self, world: &World) -> bool {
+        world.leases().await.contains(&self.lease)
+    }
+
+    /// What `tenure reap` says of it.
+    fn reaped(&self, name: &str) -> String {
+        format!("reaped {name} lease {:x}", self.lease)
+    }
+}
+
+fn this_program(world: &World) -> TestResult<Command> {
+    Ok(program(text(&env::current_exe()?), world, &[]))
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("tests use text")
+}
+
+fn file_of(dir: &Path, lease: i64) -> PathBuf {
+    dir.join(format!("tenure-{lease:x}.lease"))
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    let mut entries: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    entries.sort();
+    entries
+}
+
+/// The lease files of a directory, without core dumps.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    entries(dir).into_iter().filter(|path| path.extension().is_some_and(|end| end == "lease")).collect()
+}
+
+/// Runs `tenure reap`, and returns what it has printed.
+async fn reap(world: &World, dir: &Path, flags: &[&str]) -> TestResult<String> {
+    let output = output(tenure(world, &[&["reap", text(dir), "--command-timeout=60s"], flags].concat())).await?;
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
+}
+
+fn follow(world: &World, dir: &Path) -> TestResult<Running> {
+    let mut command = tenure(world, &["reap", text(dir), "--follow", "--command-timeout=60s"]);
+    command.stderr(Stdio::piped());
+    Running::start(command)
+}
+
+async fn open(world: &World, dir: &Path, ttl: Duration) -> TestResult<Session> {
+    Ok(Session::builder(world.etcd.client().await?).ttl(ttl).lease_dir(dir).open().await?)
+}
+
+#[test]
+fn a_crash_ends_the_lease_at_once() -> TestResult {
+    if let Ok(dir) = env::var(DIR) {
+        return play(&dir);
+    }
+    Builder::new_current_thread().enable_all().build()?.block_on(on_etcd(async |world| {
+        let standby = world.session().await?;
+        let endings = ["kill", "abort", "exit", "panic"].into_iter();
+        let cases = endings.flat_map(|ending| ["restart", "once", "follow"].map(|reaper| (ending, reaper)));
+        try_join_all(cases.map(|(ending, reaper)| crash(world, &standby, ending, reaper))).await?;
+        Ok(())
+    }))
+}
+
+async fn crash(world: &World, standby: &Session, ending: &str, reaper: &str) -> TestResult {
+    let dir = tempdir()?;
+    let name = format!("{ending}-{reaper}");
+    let follower = (reaper == "follow").then(|| follow(world, dir.path())).transpose()?;
+    let mut holder = Holder::start(world, dir.path(), &name).await?;
+    let mut ticket = standby.mutex(&name).enqueue().await?;
+    if ending == "kill" {
+        holder.kill().await?
+    } else {
+        holder.tell(ending).await?
+    }
+    assert!(!soon("it ends", holder.process.child.wait()).await?.success());
+    if let Some(mut follower) = follower {
+        let said = async { assert_eq!(follower.line().await.unwrap(), holder.reaped(&name)) };
+        // While it unwinds, a holder may revoke its lease by itself.
+        if ending == "panic" { until(&name, async || files(dir.path()).is_empty()).await } else { said.await }
+    } else if reaper == "once" {
+        let said = reap(world, dir.path(), &[]).await?;
+        assert!(said == holder.reaped(&name) || ending == "panic", "{said}");
+    } else {
+        let session = open(world, dir.path(), LONG).await?;
+        equals(&name, vec![file_of(dir.path(), session.lease_id())], async || files(dir.path())).await;
+        session.close().await?;
+    }
+    holds(&mut ticket).await?.unlock().await?;
+    assert_eq!(files(dir.path()), [""; 0].map(PathBuf::from), "{name}");
+    Ok(())
+}
+
+/// Other threads of such a process may still work under its locks.
+#[tokio::test]
+async fn a_process_that_lives_keeps_its_lease() -> TestResult {
+    on_etcd(async |world| {
+        let cases = ["stop", "block", "shut down"].map(async |state| -> TestResult {
+            let dir = tempdir()?;
+            let mut follower = follow(world, dir.path())?;
+            let mut holder = Holder::start(world, dir.path(), state).await?;
+            if state == "stop" {
+                holder.process.signal("-STOP").await?;
+            } else {
+                holder.tell(state).await?;
+                holder.process.says("done").await?;
+            }
+            // The follower has examined its file by the time that it has reaped a later one.
+            let mut other = Holder::start(world, dir.path(), &format!("beside {state}")).await?;
+            assert_eq!(reap(world, dir.path(), &[]).await?, "", "{state}");
+            other.kill().await?;
+            until("the other is reaped", async || !other.has_lease(world).await).await;
+            assert!(holder.has_lease(world).await, "{state}");
+            holder.kill().await?;
+            follower.says(&holder.reaped(state)).await
+        });
+        try_join_all(cases).await.map(|_| ())
+    })
+    .await
+}
+
+/// A child shares the open file until it calls `exec`. `fork` takes unsafe code, so this hands the descriptor over.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_forked_child_keeps_the_lease_and_another_program_does_not() -> TestResult {
+    use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let mut holder = Holder::start(world, dir.path(), "parent").await?;
+        holder.tell("spawn").await?;
+        holder.process.says("done").await?;
+        let pid = holder.process.child.id().expect("it runs");
+        let file = file_of(&dir.path().canonicalize()?, holder.lease);
+        let descriptors = entries(Path::new(&format!("/proc/{pid}/fd")));
+        let descriptor = descriptors.iter().find(|link| link.read_link().is_ok_and(|target| target == file));
+        let number = text(descriptor.expect("it is open")).rsplit('/').next().unwrap().parse()?;
+        let process = pidfd_open(Pid::from_raw(pid.cast_signed()).unwrap(), PidfdFlags::empty());
+        let shared = process.and_then(|process| pidfd_getfd(process, number, PidfdGetfdFlags::empty()));
+        holder.kill().await?;
+        match shared {
+            Ok(shared) => {
+                let mut child = Command::new("sleep").arg("120").stdin(shared).kill_on_drop(true).spawn()?;
+                assert_eq!(reap(world, dir.path(), &[]).await?, "");
+                child.kill().await?;
+            }
+            Err(error) => println!("skipped: cannot share the descriptor of another process: {error}"),
+        }
+        // `cat` lives until the holder's input is closed.
+        follow(world, dir.path())?.says(&holder.reaped("parent")).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn only_the_very_file_ends_a_lease() -> TestResult {
+    on_etcd(async |world| {
+        let [own, dead] = [tempdir()?, tempdir()?];
+        let session = open(world, own.path(), LONG).await?;
+        let guard = session.mutex("m").lock().await?;
+        let file = file_of(own.path(), guard.lease());
+        let mut other = Holder::start(world, dead.path(), "other").await?;
+        other.kill().await?;
+        let evidence = file_of(dead.path(), other.lease);
+
+        // Each makes something under the name of the living lease. Links and what is no file are left alone.
+        type Plant<'a> = &'a dyn Fn(&Path) -> io::Result<()>;
+        let plants: [(&str, bool, Plant); 9] = [
+            ("a copy", false, &|to| fs::copy(&file, to).map(drop)),
+            ("an empty file", false, &|to| fs::write(to, "")),
+            ("a large file", false, &|to| fs::File::create(to)?.set_len(1 << 36)),
+            ("the file of a dead process", false, &|to| fs::hard_link(&evidence, to)),
+            ("a hard link", true, &|to| fs::hard_link(&file, to)),
+            ("a link", true, &|to| symlink(&evidence, to)),
+            ("a link to nothing", true, &|to| symlink("nothing", to)),
+            ("a directory", true, &|to| fs::create_dir(to)),
+            ("a pipe", true, &|to| process::Command::new("mkfifo").arg(to).status().map(drop)),
+        ];
+        for (what, stays, plant) in plants {
+            let dir = tempdir()?;
+            let planted = file_of(dir.path(), guard.lease());
+            let others = ["notes", "tenure-.lease", "tenure-01.lease"].map(|name| dir.path().join(name));
+            others.iter().try_for_each(|other| fs::write(other, "mine"))?;
+            plant(&planted)?;
+            assert_eq!(reap(world, dir.path(), &[]).await?, "", "{what}");
+            let expected: Vec<_> = others.into_iter().chain(stays.then_some(planted)).collect();
+            assert_eq!(entries(dir.path()), expected, "{what}");
+        }
+
+        // A backup is restored over the file.
+        let backup = own.path().join("backup");
+        fs::copy(&file, &backup)?;
+        fs::rename(backup, &file)?;
+        let next = open(world, own.path(), LONG).await?;
+        until("the copy is removed", async || !file.exists()).await;
+        next.close().await?;
+        guard.verify().await?;
+        assert_eq!(reap(world, dead.path(), &[]).await?, other.reaped("other"));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn of_several_reapers_one_ends_the_lease_that_the_process_had_last() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let mut holder = Holder::start(world, dir.path(), "name\x1b").await?;
+        world.client().lease_revoke(holder.lease).await?;
+        holder.tell("lock again").await?;
+        holder.holds().await?;
+        assert_eq!(entries(dir.path()), [file_of(dir.path(), holder.lease)]);
+        holder.kill().await?;
+        let said = try_join_all([(); 4].map(|()| reap(world, dir.path(), &["--json"]))).await?.concat();
+        let expected = json!({ "event": "reaped", "identity": "name\x1b", "lease": format!("{:x}", holder.lease) });
+        assert_eq!(serde_json::from_str::<Value>(&said)?, expected);
+        assert!(entries(dir.path()).is_empty());
+        Ok(())
+    })
+    .await
+}
+
+/// The session revokes a lost lease only when its guards are gone, and so must everybody else.
+#[tokio::test]
+async fn the_file_of_a_lost_lease_stays_locked_while_a_guard_exists() -> TestResult {
+    on_both(async |world| {
+        let dir = tempdir()?;
+        let client = world.etcd.client().await?;
+        let builder = Session::builder(client).ttl(Duration::from_secs(2)).lease_dir(dir.path());
+        let session = builder.open().await?;
+        let guard = session.mutex("m").lock().await?;
+        world.etcd.pause(0)?;
+        assert_eq!(soon("it is lost", guard.lost()).await, Loss::Expired);
+        world.etcd.resume(0)?;
+        let old = file_of(dir.path(), guard.lease());
+        let locked = rustix::fs::flock(fs::File::open(&old)?, rustix::fs::FlockOperation::NonBlockingLockExclusive);
+        assert_eq!(locked, Err(rustix::io::Errno::WOULDBLOCK));
+        drop(guard);
+        let is_replaced = async || entries(dir.path()) == [file_of(dir.path(), session.lease_id())] && !old.exists();
+        until("only the new lease has a file", is_replaced).await;
+        let _guard = soon("it locks again", session.mutex("m").lock()).await?;
+        session.close().await?;
+        until("no file is left", async || entries(dir.path()).is_empty()).await;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_container_has_its_own_process_ids_and_paths() -> TestResult {
+    on_etcd(async |world| {
+        let [outside, inside] = [tempdir()?, tempdir()?];
+        let script = format!("mount --bind {} {} && exec \"$@\"", text(outside.path()), text(inside.path()));
+        let container = |command: &str| {
+            let flags = ["--map-root-user", "--pid", "--kill-child", "--mount-proc"];
+            program("unshare", world, &[&flags[..], &["sh", "-c", &script, "sh", command]].concat())
+        };
+        if !output(container("true")).await?.status.success() {
+            println!("skipped: cannot make namespaces");
+            return Ok(());
+        }
+        let command = Holder::command(container(text(&env::current_exe()?)), inside.path(), "pod");
+        let mut holder = Holder::of(command).await?;
+        let mut sidecar = container(env!("CARGO_BIN_EXE_tenure"));
+        sidecar.args(["reap", "--follow", "--command-timeout=60s", text(inside.path())]);
+        let mut sidecar = Running::start(sidecar)?;
+        assert_eq!(reap(world, outside.path(), &[]).await?, "");
+        assert!(holder.has_lease(world).await);
+        holder.kill().await?;
+        sidecar.says(&holder.reaped("pod")).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_reaper_needs_the_permissions_of_the_holder() -> TestResult {
+    with_role(async |world, mut root| {
+        root.user_add("stranger", "secret", None).await?;
+        let dir = tempdir()?;
+        let mut command = Holder::command(this_program(world)?, dir.path(), "name");
+        command.env("HOLDER_PASSWORD", "secret");
+        let mut holder = Holder::of(command).await?;
+        holder.kill().await?;
+        let (code, said) = code(world, &["reap", text(dir.path()), "--user=stranger:secret"]).await?;
+        assert!(code == Some(1) && said.contains("of name") && said.contains("permission denied"), "{said}");
+
+        // A session with a namespace and a role of its own.
+        root.role_add("other").await?;
+        root.role_grant_permission("other", Permission::read_write("x/").with_prefix()).await?;
+        root.user_grant_role("stranger", "other").await?;
+        let (log, _listening) = listen();
+        let options = connect_options().with_user("stranger", "secret");
+        let builder = SessionBuilder::connect_with(world.etcd.endpoints(), options).namespace("x/");
+        let session = builder.ttl(LONG).lease_dir(dir.path()).open().await?;
+        equals("warnings", 1, async || count(&log, "cannot reap")).await;
+        session.close().await?;
+
+        assert_eq!(reap(world, dir.path(), &["--user=user:secret"]).await?, holder.reaped("name"));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_outage_costs_one_message_and_a_crash_loop_leaves_nothing() -> TestResult {
+    on_etcd(async |world| {
+        let [dir, looping] = [tempdir()?, tempdir()?];
+        let mut holder = Holder::start(world, dir.path(), "name").await?;
+        world.etcd.kill(0)?;
+        holder.kill().await?;
+        let mut follower = follow(world, dir.path())?;
+        let mut notes = BufReader::new(follower.child.stderr.take().expect("it is piped")).lines();
+        while !soon("a note", notes.next_line()).await?.ok_or("it ended")?.ends_with("trying again") {}
+        assert_eq!(code(world, &["reap", text(dir.path())]).await?.0, Some(69));
+
+        for _ in 0..3 {
+            let before = entries(looping.path());
+            let mut process = Running::start(Holder::command(this_program(world)?, looping.path(), "loop"))?;
+            let is_alone = |files: &[PathBuf]| files.len() == 1 && files != before;
+            until("only its own file is there", async || is_alone(&entries(looping.path()))).await;
+            process.child.kill().await?;
+        }
+
+        world.etcd.restart(0).await?;
+        follower.says(&holder.reaped("name")).await?;
+        follower.signal("-TERM").await?;
+        follower.ends_with(143).await?;
+        while let Some(note) = notes.next_line().await? {
+            assert!(!note.ends_with("trying again"), "{note}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+fn listen() -> (Log, tracing::subscriber::DefaultGuard) {
+    let log = Log::default();
+    let subscriber = tracing_subscriber::fmt().with_writer(log.clone()).finish();
+    (log, tracing::subscriber::set_default(subscriber))
+}
+
+fn count(log: &Log, words: &str) -> usize {
+    String::from_utf8_lossy(&log.0.lock().unwrap()).matches(words).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_fails_later_costs_one_warning() -> TestResult {
+    let (log, _listening) = listen();
+    let etcd = tenure::testing::FakeEtcd::new();
+    let mut client = etcd.client().await?;
+    let dir: TempDir = tempdir()?;
+    let session = Session::builder(client.clone()).lease_dir(dir.path()).open().await?;
+    fs::remove_dir_all(dir.path())?;
+    equals("warnings", 1, async || count(&log, "the file was deleted")).await;
+    for is_back in [false, false, true] {
+        let guard = session.mutex("m").lock().await?;
+        if is_back {
+            fs::create_dir(dir.path())?;
+        }
+        client.lease_revoke(guard.lease()).await?;
+        guard.lost().await;
+    }
+    let guard = session.mutex("m").lock().await?;
+    assert_eq!(entries(dir.path()), [file_of(dir.path(), guard.lease())]);
+    assert_eq!(count(&log, "the lease has no file"), 1);
+    session.close().await?;
+    assert!(entries(dir.path()).is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_directory_that_cannot_be_used_is_named() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        fs::write(dir.path().join("file"), "")?;
+        for path in [dir.path().join("missing"), dir.path().join("file")] {
+            let error = Session::builder(world.client()).lease_dir(&path).open().await.expect_err("it is no use");
+            assert!(matches!(error, Error::InvalidOption { option: "lease_dir", .. }), "{error}");
+            assert!(error.to_string().contains(text(&path)), "{error}");
+            let (code, said) = code(world, &["reap", text(&path), "--follow"]).await?;
+            assert!(code == Some(2) && said.contains(text(&path)), "{said}");
+        }
+        Ok(())
+    })
+    .await
+}
