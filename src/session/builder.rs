@@ -292,6 +292,7 @@ impl SessionBuilder {
     ///
     /// **The next holder may begin while the last writes of the dead one are on their way, and while its child processes
     /// run.** The TTL was a pause for these. [Fencing](crate::guide::fencing) covers both.
+    /// [The guide](crate::guide::leases#a-crash-costs-milliseconds) has more.
     ///
     /// # Examples
     ///
