@@ -184,28 +184,13 @@ impl Requests {
     /// lease then, so it expires by itself.
     pub(crate) async fn revoke(&self, lease: i64) -> Result<()> {
         let mut delays = retry::delays();
-        while !self.try_revoke(lease).await? {
+        loop {
+            match self.call(self.client.lease_client().revoke(lease)).await {
+                Err(error) if error.verdict() != Verdict::NoLease => self.recover(error).await?,
+                _ => return Ok(()),
+            };
             // Like every deletion, it does not wait for the budget.
             sleep(delays.next()).await;
-        }
-        Ok(())
-    }
-
-    /// Does the same for a lease that nobody renews. An etcd that is overloaded lets it expire, so this gives way.
-    pub(crate) async fn revoke_lost(&self, lease: i64) -> Result<()> {
-        let mut delays = retry::delays();
-        while !self.try_revoke(lease).await? {
-            self.budget.give_way().await;
-            sleep(delays.next()).await;
-        }
-        Ok(())
-    }
-
-    /// Returns whether the lease is gone.
-    async fn try_revoke(&self, lease: i64) -> Result<bool> {
-        match self.call(self.client.lease_client().revoke(lease)).await {
-            Err(error) if error.verdict() != Verdict::NoLease => self.recover(error).await.map(|_| false),
-            _ => Ok(true),
         }
     }
 

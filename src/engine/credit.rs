@@ -14,36 +14,49 @@ pub(crate) enum Extra {
 }
 
 /// How many extra requests may be sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Credit(u32);
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Credit {
+    copies: u32,
+    repeats: u32,
+}
 
 impl Credit {
-    /// Ten copies, and the reserve. If one of three members hangs, a request and ten copies all reach it once in 177,147
-    /// times.
-    pub(crate) const FULL: Self = Self(12);
-
-    /// Only repeats may spend this, since a caller cannot go on without them.
-    pub(crate) const RESERVE: Self = Self(2);
+    /// If one of three members hangs, a request and ten copies all reach it once in 177,147 times.
+    pub(crate) const FULL: Self = Self { copies: 10, repeats: 12 };
 
     pub(crate) fn covers(self, extra: Extra) -> bool {
         match extra {
-            Extra::Copy => self > Self::RESERVE,
-            Extra::Repeat => self.0 > 0,
+            Extra::Copy => self.copies > 0,
+            Extra::Repeat => self.repeats > 0,
         }
     }
 
     /// Pays for a request, if the credit covers it.
     #[must_use = "the request may only be sent if it is paid"]
     pub(crate) fn pay(&mut self, extra: Extra) -> bool {
-        let is_covered = self.covers(extra);
-        if is_covered {
-            self.0 -= 1;
+        match extra {
+            _ if !self.covers(extra) => return false,
+            Extra::Copy => self.copies -= 1,
+            Extra::Repeat => self.repeats -= 1,
         }
-        is_covered
+        true
     }
 
+    /// Repeats come first, since a caller cannot go on without them.
     pub(crate) fn earn(&mut self, requests: u32) {
-        *self = Self(self.0.saturating_add(requests)).min(Self::FULL);
+        let repeats = requests.min(Self::FULL.repeats - self.repeats);
+        self.repeats += repeats;
+        self.copies += (requests - repeats).min(Self::FULL.copies - self.copies);
+    }
+
+    pub(crate) fn earn_all_repeats(&mut self) {
+        self.repeats = Self::FULL.repeats;
+    }
+
+    /// Leaves no copy, and two repeats at most.
+    pub(crate) fn cut(&mut self) {
+        self.copies = 0;
+        self.repeats = self.repeats.min(2);
     }
 }
 
@@ -62,7 +75,7 @@ impl Unpaid {
         }
     }
 
-    /// Returns what needs the least credit.
+    /// Returns what time earns first.
     pub(super) fn cheapest(&self) -> Option<Extra> {
         if self.repeats.is_empty() { self.copies.first().map(|_| Extra::Copy) } else { Some(Extra::Repeat) }
     }

@@ -205,7 +205,7 @@ impl Drop for Lease {
                 sleep(requests.call_limit).await;
             };
             tokio::select! {
-                _ = requests.revoke_lost(id) => discard(file.as_deref()).await,
+                _ = requests.revoke(id) => discard(file.as_deref()).await,
                 () = over => {}
             }
         });

@@ -113,12 +113,8 @@ async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
                 });
             }
         }
-        let pause = async {
-            core.budget.give_way().await;
-            core.pay_repeat(&mut delays).await;
-        };
         tokio::select! {
-            () = pause => {}
+            () = core.pay_repeat(&mut delays) => {}
             () = core.closing.cancelled() => return None,
         }
     }
@@ -192,12 +188,8 @@ impl Renewer {
         match fenced {
             Ok(revision) => lease.learn_fence(revision),
             Err(error) => {
-                // Dropping a lease that has ended revokes it. After a loss, an overloaded etcd is spared that: the lease is in
-                // nobody's way until it expires.
-                let gives_way = core.lease_id() != 0 && core.budget.overload().is_some();
-                if !gives_way {
-                    lease.end(Loss::Expired);
-                }
+                // Dropping a lease that has ended revokes it.
+                lease.end(Loss::Expired);
                 return Err(error);
             }
         }

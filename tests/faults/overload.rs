@@ -1,9 +1,7 @@
 //! While etcd is slow, a session does not add to its load with copies and repeats.
 
-use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::common::mesh::{Fate, Mesh, Says};
 use crate::common::proxy::Mode;
 use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
 use futures_util::future::try_join_all;
@@ -11,7 +9,6 @@ use tenure::Session;
 use tenure::etcd_client::Client;
 use tenure::testing::FakeEtcd;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 /// Long enough for two copies of a read.
 const SLOW: Duration = Duration::from_millis(1_600);
@@ -99,36 +96,42 @@ async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestRe
     .await
 }
 
-/// If thousands of sessions ask again at once, and revoke what they may have got, etcd never recovers.
-#[tokio::test]
-async fn a_session_without_a_lease_gives_way_to_an_overloaded_etcd() -> TestResult {
-    const REFUSALS: usize = 3;
-    on_etcd(async |world: &World| {
-        let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
-        let client = Client::connect([&mesh.endpoint], Some(tenure::connect_options())).await?;
-        let session = Session::builder(client).ttl(Duration::from_secs(2)).open().await?;
-        let lease = session.lease_id();
-        let (note, noted) = mpsc::channel();
-        let mut grants = 0;
-        mesh.follow(move |path| {
-            let method = path.rsplit('/').next()?;
-            if grants <= REFUSALS && ["LeaseGrant", "LeaseRevoke"].contains(&method) {
-                let _ = note.send((method.to_owned(), Instant::now()));
-            }
-            grants += usize::from(method == "LeaseGrant");
-            let is_refused = grants <= REFUSALS && (method == "LeaseGrant" || path.contains(".KV/"));
-            is_refused.then_some((Says::Status(Code::ResourceExhausted, OVERLOAD), Fate::Dropped))
-        });
-        world.client().lease_revoke(lease).await?;
-        until("it has a new lease", async || session.lease_id() != lease).await;
+/// Its lease ends while a round trip takes 3 s.
+#[tokio::test(start_paused = true)]
+async fn a_session_has_a_new_lease_soon_after_etcd_is_fast_again() -> TestResult {
+    for slow_for in [30, 34, 38, 42, 46, 50].map(Duration::from_secs) {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(10)).await?;
+        etcd.latency(Duration::from_millis(1_500));
+        etcd.expire(session.lease_id());
+        sleep(slow_for).await;
+        etcd.latency(Duration::from_millis(1));
+        let fast = Instant::now();
+        drop(session.mutex("name").lock().await?);
+        assert!(fast.elapsed() < Duration::from_secs(5), "{:?} after {slow_for:?}", fast.elapsed());
+    }
+    Ok(())
+}
 
-        let (methods, times): (Vec<_>, Vec<_>) = noted.try_iter().unzip();
-        assert_eq!(methods, ["LeaseGrant"; REFUSALS + 1]);
-        // The shortest pause. On a slow machine, copies may take the other refusals.
-        assert!(times[REFUSALS] - times[0] >= Duration::from_millis(500), "{times:?}");
-        Ok(session.close().await?)
-    })
-    .await
+/// An answer that takes more than 0.5 s stops the copies, but not the repeats.
+#[tokio::test(start_paused = true)]
+async fn repeats_take_no_more_round_trips_on_a_slow_link() -> TestResult {
+    for round_trip in [480, 600].map(Duration::from_millis) {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(120)).await?;
+        etcd.latency(round_trip / 2);
+        etcd.disconnect(&session);
+        let locks = try_join_all((0..200).map(async |n| session.mutex(format!("name/{n}")).lock().await));
+        let outage = async {
+            sleep(Duration::from_secs(20)).await;
+            etcd.reconnect(&session);
+            Instant::now()
+        };
+        let (guards, back) = tokio::join!(locks, outage);
+        guards?;
+        assert!(back.elapsed() < 30 * round_trip, "{:?} with {round_trip:?}", back.elapsed());
+    }
+    Ok(())
 }
 
 /// The budget is used up by then.

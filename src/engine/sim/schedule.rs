@@ -8,7 +8,7 @@ use super::plan::Fault;
 use super::stream::StreamState;
 use super::world::World;
 use crate::engine::Engine;
-use crate::engine::credit::Credit;
+use crate::engine::credit::Extra;
 use crate::engine::messages::{Failure, HandOver, WaitMode};
 
 /// For so many steps things may go wrong.
@@ -124,7 +124,7 @@ impl World {
             if self.living_lease(s).is_none() {
                 events.push(Event::Renew(s));
             }
-            if session.credit <= Credit::RESERVE {
+            if !session.credit.covers(Extra::Copy) || !session.credit.covers(Extra::Repeat) {
                 events.push(Event::Earn(s));
             }
             if session.engine.as_ref().is_some_and(Engine::needs_sweep) {
