@@ -23,6 +23,7 @@ use tokio_stream::Stream;
 pub use self::step::Observation;
 use self::step::{Event, ObserverState, What, step};
 use super::Leader;
+use crate::client::data_below;
 use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
 use crate::client::watch_token::WatchToken;
@@ -292,7 +293,9 @@ impl Observer {
     async fn read(&self) -> Result<GetResponse, Break> {
         let mut kv = self.requests.kv.clone();
         let options = GetOptions::new().with_prefix();
-        Ok(self.requests.call(kv.get(self.name.prefix(), Some(options))).await?)
+        let reply = self.requests.call(kv.get(self.name.prefix(), Some(options))).await?;
+        data_below::check_list(&[&self.name], &reply);
+        Ok(reply)
     }
 
     fn advance(&mut self, event: Event) {

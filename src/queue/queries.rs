@@ -1,5 +1,6 @@
 //! Reads queues, for sessions and for viewers without a session.
 
+use crate::client::data_below;
 use crate::client::kv::Kv;
 use crate::client::requests::Requests;
 use crate::error::Result;
@@ -52,6 +53,7 @@ async fn children(kv: &mut Kv, name: &Name, mut read: Read) -> Result<Vec<KeyVal
             read = Read::Values;
             continue;
         }
+        data_below::check_list(&[name], &reply);
         let more = reply.more();
         let page = reply.take_kvs();
         let next = page.last().filter(|_| more).map(|last| [last.key(), b"\0"].concat());

@@ -1,8 +1,10 @@
 //! Only keys directly below a name belong to its queue, whoever wrote them.
 
+use crate::common::log::Log;
 use crate::common::{TestResult, World, equals, on_etcd, soon, until};
 use tenure::Session;
-use tenure::etcd_client::PutOptions;
+use tenure::etcd_client::{DeleteOptions, PutOptions};
+use tokio_stream::StreamExt as _;
 
 /// In Go's package whoever locks `a/b` blocks whoever locks `a`, for ever (etcd #6278, #6631).
 #[tokio::test]
@@ -122,6 +124,39 @@ async fn namespaces_keep_apart() -> TestResult {
         }
         drop((prod, test));
         equals("keys", Vec::new(), async || world.keys("prod/").await).await;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn much_data_further_down_is_named_once() -> TestResult {
+    on_etcd(async |world: &World| {
+        let log = Log::default();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).finish();
+        let _logging = tracing::subscriber::set_default(subscriber);
+        for (name, size) in [("locked", 100_000), ("asked", 100_000), ("observed", 100_000), ("small", 10_000)] {
+            for key in ["a", "b", "c"] {
+                world.client().put(format!("shop/{name}/config/{key}"), vec![b'x'; size], None).await?;
+            }
+        }
+        let session = world.session().await?;
+        for _ in 0..2 {
+            for name in ["shop/locked", "shop/small"] {
+                session.mutex(name).lock().await?.unlock().await?;
+            }
+            session.election("shop/asked").leader().await?;
+            soon("an observation", session.election("shop/observed").observe().await?.next()).await.transpose()?;
+        }
+        let text = String::from_utf8(log.0.lock().unwrap().clone())?;
+        let warnings: Vec<_> = text.lines().filter(|line| line.contains("300 kB of data")).collect();
+        assert_eq!(warnings.len(), 3, "{text}");
+        for (warning, name) in warnings.into_iter().zip(["locked", "asked", "observed"]) {
+            let keys = format!("first=\"shop/{name}/config/a\" last=\"shop/{name}/config/c\"");
+            assert!(warning.contains("WARN") && warning.contains(&keys), "{warning}");
+        }
+        assert!(!text.contains("shop/small"), "{text}");
+        world.client().delete("shop/", Some(DeleteOptions::new().with_prefix())).await?;
         Ok(())
     })
     .await

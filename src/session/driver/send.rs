@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::state::RunningEngine;
 use super::view::PlaceView;
+use crate::client::data_below;
 use crate::engine::bundle::{Bundle, BundleReply};
 use crate::engine::messages::{Failure, Op, Request};
 use crate::engine::wire::{Call, Response};
@@ -48,6 +49,12 @@ impl Core {
             Call::Delete(key) => Response::Delete(kv.delete(key, None).await?),
             Call::Txn(txn) => Response::Txn(kv.txn(txn).await?),
         };
+        let names: Vec<_> = bundle.requests().iter().map(|request| &*request.name).collect();
+        match &response {
+            Response::Get(list) => data_below::check_list(&names, list),
+            Response::Txn(reply) => data_below::check_txn(&names, reply),
+            Response::Delete(_) => {}
+        }
         bundle.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
     }
 
