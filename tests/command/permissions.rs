@@ -192,7 +192,9 @@ fn succeeded(has: bool, said: &[u8]) -> TestResult {
     let said = String::from_utf8_lossy(said);
     match has {
         true => Ok(()),
-        false if said.contains("permission denied") => Err(io::Error::from(io::ErrorKind::PermissionDenied).into()),
+        false if said.contains("permission denied (asked ") => {
+            Err(io::Error::from(io::ErrorKind::PermissionDenied).into())
+        }
         false => Err(said.into()),
     }
 }

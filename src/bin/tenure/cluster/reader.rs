@@ -8,6 +8,7 @@ use tenure::etcd_client::{
     Client, Error, GetOptions, GetResponse, KeyValue, ResponseHeader, WatchOptions, WatchStream,
 };
 use tenure::{Viewer, Waiter};
+use tonic::{Code, Status};
 
 use super::jobs::Jobs;
 use super::pools::numbered;
@@ -122,7 +123,8 @@ impl Reader {
         let (key, _) = range_of(&format!("{}{prefix}", self.namespace));
         let key = key.as_slice();
         let options = &GetOptions::new().with_count_only();
-        let reply = self.answer(async |mut client| client.get(key, Some(options.clone())).await).await?;
+        let reply =
+            self.answer(async |mut client| client.get(key, Some(options.clone())).await.map_err(naming(key))).await?;
         Ok(reply.header().map_or(0, ResponseHeader::revision))
     }
 
@@ -153,7 +155,7 @@ impl Reader {
             let mut reply: GetResponse = self
                 .answer(async |client| {
                     let mut kv = client.kv_client().max_decoding_message_size(MAX_REPLY);
-                    kv.get(key, Some(options.clone())).await
+                    kv.get(key, Some(options.clone())).await.map_err(naming(key))
                 })
                 .await?;
             let more = reply.more();
@@ -186,4 +188,15 @@ fn range_of(prefix: &str) -> (Vec<u8>, Vec<u8>) {
     let kept = prefix.iter().rposition(|byte| *byte < u8::MAX);
     let end = kept.map_or(vec![0], |last| [&prefix[..last], &[prefix[last] + 1]].concat());
     (if prefix.is_empty() { vec![0] } else { prefix.to_vec() }, end)
+}
+
+/// Adds the first key of a range to the error if a permission is missing. etcd names none.
+fn naming(key: &[u8]) -> impl Fn(Error) -> Error {
+    move |error| match error {
+        Error::GRpcStatus(status) if status.code() == Code::PermissionDenied => {
+            let asked = if key == [0] { "all keys".to_owned() } else { format!("{:?}", String::from_utf8_lossy(key)) };
+            Status::permission_denied(format!("{} (asked for {asked})", status.message())).into()
+        }
+        error => error,
+    }
 }
