@@ -21,7 +21,7 @@
 //! `cargo test --test chaos -- --check FILE` checks a history again.
 //!
 //! A proxy of the test delays and cuts connections. `tc netem` would need a kernel module that many machines do not have.
-//! Restored snapshots and deleted data are no faults here, since the checker reads one history: `tests/faults/rewinds.rs` has them.
+//! Restored snapshots and deleted data are no faults here, since the checker reads one history: `tests/faults/restored_often.rs` has them.
 
 mod check;
 mod commands;

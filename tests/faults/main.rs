@@ -3,7 +3,6 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod afresh;
 mod cancel_safety;
 mod close;
 mod crowd;
@@ -12,8 +11,9 @@ mod limits;
 mod loss;
 mod outage;
 mod overload;
-mod rewinds;
-mod rewound;
+mod restored_groups;
+mod restored_locks;
+mod restored_often;
 mod slow;
 mod storms;
 mod too_large;
