@@ -27,7 +27,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
-use tenure::etcd_client::{Client, GetOptions};
+use tenure::etcd_client::{Client, GetOptions, Permission, PermissionType};
 use tenure::testing::{Error, Etcd, FakeEtcd};
 use tenure::{Guard, Session, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -308,6 +308,23 @@ async fn reply<T>(call: impl AsyncFn() -> Result<T, etcd_client::Error>) -> T {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// Enables authentication: `root` and `user` have their names as passwords, and `user` may write below `ours/`.
+pub(crate) async fn enable_auth(world: &World) -> TestResult {
+    let mut client = world.client();
+    client.user_add("root", "root", None).await?;
+    client.role_add("root").await?;
+    client.user_grant_role("root", "root").await?;
+    client.user_add("user", "user", None).await?;
+    client.role_add("role").await?;
+    for prefix in ["ours/", "~session/"] {
+        let permission = Permission::new(PermissionType::Readwrite, prefix).with_prefix();
+        client.role_grant_permission("role", permission).await?;
+    }
+    client.user_grant_role("user", "role").await?;
+    client.auth_enable().await?;
+    Ok(())
 }
 
 /// Disables authentication when all sessions have ended. Before 3.4.28 and 3.5.10, etcd refuses old tokens from then on, and

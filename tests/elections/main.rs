@@ -5,9 +5,9 @@ mod common;
 
 mod election;
 mod group;
-mod large_fleet;
 mod leading;
 mod partitions;
 mod priority;
 mod registration;
+mod replicas;
 mod transfer;

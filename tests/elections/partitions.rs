@@ -1,6 +1,5 @@
 //! Partitions: one holder each, shared out evenly, and moved when replicas come and go.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,123 +7,11 @@ use std::time::Duration;
 
 use crate::common::proxy::Mode;
 use crate::common::{self, LIMIT, TestResult, World, on_etcd, soon, until};
+use crate::replicas::{Owned, Replica, Work, on_work};
 use tenure::etcd_client::{Txn, TxnOp};
 use tenure::testing::FakeEtcd;
-use tenure::{Error, FencingToken, Health, Loss, Partition, Partitions, Session};
-use tokio::task::JoinHandle;
+use tenure::{Error, Health, Loss, Partition, Session};
 use tokio_util::sync::CancellationToken;
-
-/// Who works on which partition.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Work(Arc<Mutex<State>>);
-
-#[derive(Debug, Default)]
-struct State {
-    owners: BTreeMap<u32, Owner>,
-    /// The leases that the test has revoked. Their owners may not have heard of it yet.
-    revoked: Vec<i64>,
-    /// What must not happen. A panic in the work would only be logged, and the work started again.
-    breaches: Vec<String>,
-}
-
-#[derive(Clone, Debug)]
-struct Owner {
-    name: String,
-    token: FencingToken,
-    lease: i64,
-}
-
-/// Runs `test` on an etcd of one's own, and checks that no partition had two owners.
-pub(crate) async fn on_work(test: impl AsyncFnOnce(&World, &Work) -> TestResult) -> TestResult {
-    on_etcd(async |world: &World| {
-        let work = Work::default();
-        test(world, &work).await?;
-        assert_eq!(work.0.lock().unwrap().breaches, [""; 0]);
-        Ok(())
-    })
-    .await
-}
-
-impl Work {
-    /// Works until it has to stop, or is dropped.
-    async fn on(self, partition: Arc<Partition>, name: String) {
-        let _owned = Owned::new(&self, &partition, name);
-        partition.ending().cancelled().await;
-    }
-
-    pub(crate) fn shares(&self) -> BTreeMap<String, usize> {
-        let mut shares = BTreeMap::new();
-        for owner in self.0.lock().unwrap().owners.values() {
-            *shares.entry(owner.name.clone()).or_default() += 1;
-        }
-        shares
-    }
-
-    async fn until(&self, shares: &[(&str, usize)]) {
-        let shares = shares.iter().map(|(name, share)| ((*name).to_owned(), *share)).collect();
-        common::equals("shares", shares, async || self.shares()).await;
-    }
-
-    async fn revoke(&self, world: &World, lease: i64) -> TestResult {
-        self.0.lock().unwrap().revoked.push(lease);
-        world.client().lease_client().revoke(lease).await?;
-        Ok(())
-    }
-}
-
-struct Owned(Work, u32, FencingToken);
-
-impl Owned {
-    fn new(work: &Work, partition: &Partition, name: String) -> Self {
-        let (index, token) = (partition.index(), partition.token());
-        let mut state = work.0.lock().unwrap();
-        if !partition.is_valid() && !state.revoked.contains(&partition.lease()) {
-            state.breaches.push(format!("{name} began with {index} and does not hold it"));
-        }
-        let owner = Owner { name, token, lease: partition.lease() };
-        if let Some(last) = state.owners.insert(index, owner.clone())
-            && !state.revoked.contains(&last.lease)
-        {
-            state.breaches.push(format!("{index} has two owners: {last:?} and {owner:?}"));
-        }
-        Self(work.clone(), index, token)
-    }
-}
-
-impl Drop for Owned {
-    fn drop(&mut self) {
-        let owners = &mut self.0.0.lock().unwrap().owners;
-        if owners.get(&self.1).is_some_and(|owner| owner.token == self.2) {
-            owners.remove(&self.1);
-        }
-    }
-}
-
-pub(crate) struct Replica {
-    pub(crate) shutdown: CancellationToken,
-    running: JoinHandle<tenure::Result<()>>,
-    session: Session,
-}
-
-impl Replica {
-    async fn start(world: &World, work: &Work, name: &str, count: u32) -> TestResult<Self> {
-        let session = world.session().await?;
-        Ok(Self::run(session.partitions("indexer", count), session, work, name))
-    }
-
-    pub(crate) fn run(partitions: Partitions, session: Session, work: &Work, name: &str) -> Self {
-        let (shutdown, work, name) = (CancellationToken::new(), work.clone(), name.to_owned());
-        let running =
-            partitions.run(name.clone(), shutdown.clone(), move |partition| work.clone().on(partition, name.clone()));
-        Self { shutdown, running: tokio::spawn(running), session }
-    }
-
-    pub(crate) async fn stop(self) -> TestResult {
-        self.shutdown.cancel();
-        soon("it stops", self.running).await??;
-        Ok(())
-    }
-}
 
 #[tokio::test]
 async fn partitions_are_shared_evenly_as_replicas_come_and_go() -> TestResult {

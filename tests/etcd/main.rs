@@ -8,7 +8,6 @@ mod conformance;
 mod dropped;
 mod errors;
 mod fake;
-mod fake_cost;
 mod grpc_proxy;
 mod logins;
 mod members;

@@ -9,7 +9,6 @@ mod direct;
 mod etcdctl;
 mod exclusion;
 mod fencing;
-mod hanging;
 mod job_status;
 mod long_queues;
 mod many_names;

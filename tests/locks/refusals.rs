@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use crate::common::log::Log;
 use crate::common::proxy::Mode;
 use crate::common::{
-    ByHand, Detour, Drops, LONG, Progress, TestResult, World, disable_auth, equals, on, on_etcd, soon, until,
+    ByHand, Detour, Drops, LONG, Progress, TestResult, World, disable_auth, enable_auth, equals, on, on_etcd, soon,
+    until,
 };
 use tenure::etcd_client::{
     self, AlarmAction, AlarmType, Client, ConnectOptions, GetOptions, Permission, PermissionType,
@@ -121,23 +122,6 @@ async fn the_longest_ttl_works() -> TestResult {
         Ok(())
     })
     .await
-}
-
-/// Enables authentication: `root` and `user` have their names as passwords, and `user` may write below `ours/`.
-pub(super) async fn enable_auth(world: &World) -> TestResult {
-    let mut client = world.client();
-    client.user_add("root", "root", None).await?;
-    client.role_add("root").await?;
-    client.user_grant_role("root", "root").await?;
-    client.user_add("user", "user", None).await?;
-    client.role_add("role").await?;
-    for prefix in ["ours/", "~session/"] {
-        let permission = Permission::new(PermissionType::Readwrite, prefix).with_prefix();
-        client.role_grant_permission("role", permission).await?;
-    }
-    client.user_grant_role("user", "role").await?;
-    client.auth_enable().await?;
-    Ok(())
 }
 
 async fn client_as(world: &World, user: &str, password: &str) -> Result<Client, etcd_client::Error> {

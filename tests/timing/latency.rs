@@ -1,15 +1,14 @@
 //! How fast a hand-off is. This measures time, so it runs alone.
 
-mod common;
-
 use std::time::{Duration, Instant};
 
-use common::{TestResult, World, on_etcd, soon, until};
+use crate::common::{TestResult, World, on_etcd, soon, until};
 
 /// A watch from a past revision is served by a loop of etcd's that runs every 100 ms. Whoever waits must not pay for
 /// that, not even having queued a moment before the release.
 #[tokio::test]
 async fn the_median_hand_off_takes_less_than_ten_milliseconds() -> TestResult {
+    let _machine = crate::whole_machine().await;
     on_etcd(async |world: &World| {
         let mutexes = [world.session().await?.mutex("name"), world.session().await?.mutex("name")];
         let mut guard = mutexes[1].lock().await?;

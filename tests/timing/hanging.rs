@@ -1,12 +1,9 @@
 //! Many calls at once are answered within their time limits although a member or a connection hangs.
-//!
-//! They need the processors for that, so `scripts/test` runs nothing beside this file.
 
 use std::time::Duration;
 
-use super::refusals::enable_auth;
 use crate::common::proxy::Mode;
-use crate::common::{LONG, TestResult, World, disable_auth, on, on_etcd, sessions, soon, until};
+use crate::common::{LONG, TestResult, World, disable_auth, enable_auth, on, on_etcd, sessions, soon, until};
 use futures_util::future::join_all;
 use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
@@ -16,6 +13,7 @@ use tokio::task::JoinSet;
 /// Services start beside a member that hangs, too.
 #[tokio::test]
 async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
+    let _machine = crate::half_of_the_machine().await;
     on(Etcd::cluster(3), async |world: &World| {
         let frozen = (world.etcd.leader().await? + 1) % 3;
         world.etcd.pause(frozen)?;
@@ -37,6 +35,7 @@ async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
 /// this one. Each is asked more than it sends at once.
 #[tokio::test]
 async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> TestResult {
+    let _machine = crate::half_of_the_machine().await;
     on(Etcd::cluster(3), async |world: &World| {
         let sessions = [sessions(world).await?, sessions(world).await?].concat();
         let frozen = (world.etcd.leader().await? + 1) % 3;
@@ -63,6 +62,7 @@ async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> Test
 /// To log in is the first thing that a session asks of etcd. A third of them ask the frozen member first.
 #[tokio::test]
 async fn sessions_log_in_with_one_of_three_members_frozen() -> TestResult {
+    let _machine = crate::half_of_the_machine().await;
     on(Etcd::cluster(3), async |world: &World| {
         enable_auth(world).await?;
         let frozen = (world.etcd.leader().await? + 1) % 3;
@@ -87,6 +87,7 @@ async fn sessions_log_in_with_one_of_three_members_frozen() -> TestResult {
 /// A session sends many tries bit by bit. They are answered, although no request over one connection ever ends.
 #[tokio::test]
 async fn a_crowd_of_tries_is_answered_where_one_of_two_connections_hangs() -> TestResult {
+    let _machine = crate::half_of_the_machine().await;
     on_etcd(async |world: &World| {
         let (hanging, working) = (world.detour()?, world.detour()?);
         let client = Client::connect([&hanging.endpoint, &working.endpoint], None).await?;

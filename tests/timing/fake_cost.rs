@@ -1,6 +1,6 @@
 //! What the etcd in memory costs, in processor time of the test's thread, which does all the work.
 //!
-//! The unit is a bare read from the same etcd, since machines differ. `scripts/test` runs nothing beside this file.
+//! The unit is a bare read from the same etcd, since machines differ.
 
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ async fn in_reads(etcd: &FakeEtcd, time: Duration) -> Result<f64> {
 
 #[tokio::test(start_paused = true)]
 async fn thousands_of_renewals_take_little() -> Result<()> {
+    let _machine = crate::whole_machine().await;
     let etcd = FakeEtcd::new();
     let sessions = [etcd.session(TTL).await?, etcd.session(TTL).await?, etcd.session(TTL).await?];
     let begun = processor_time();
@@ -44,6 +45,7 @@ async fn thousands_of_renewals_take_little() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn a_thousand_turns_take_little() -> Result<()> {
+    let _machine = crate::whole_machine().await;
     let etcd = FakeEtcd::new();
     let session = etcd.session(TTL).await?;
     let mutex = session.mutex("jobs");

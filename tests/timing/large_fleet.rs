@@ -3,11 +3,12 @@
 use std::time::Instant;
 
 use crate::common::{LIMIT, TestResult, until};
-use crate::partitions::{Replica, on_work};
+use crate::replicas::{Replica, on_work};
 
 /// A thousand partitions on ten replicas, and what that costs etcd.
 #[tokio::test]
 async fn a_large_fleet_settles_soon_and_a_newcomer_gets_its_share() -> TestResult {
+    let _machine = crate::whole_machine().await;
     on_work(async |world, work| {
         let count = 1_000;
         let mut sessions = Vec::new();

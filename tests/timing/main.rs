@@ -1,0 +1,25 @@
+//! Tests that measure time, or need the processors. Nothing runs beside a file of this folder.
+
+#[path = "../common/mod.rs"]
+mod common;
+#[allow(dead_code, reason = "the tests of partitions need more of it")]
+#[path = "../elections/replicas.rs"]
+mod replicas;
+
+mod fake_cost;
+mod hanging;
+mod large_fleet;
+mod latency;
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// `cargo test` starts all tests of this program at once. Each takes its share of the machine first.
+static MACHINE: Semaphore = Semaphore::const_new(2);
+
+async fn whole_machine() -> SemaphorePermit<'static> {
+    MACHINE.acquire_many(2).await.expect("it is never closed")
+}
+
+async fn half_of_the_machine() -> SemaphorePermit<'static> {
+    MACHINE.acquire().await.expect("it is never closed")
+}
