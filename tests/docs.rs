@@ -13,19 +13,15 @@ use std::{env, fs};
 use common::{LIMIT, TestResult};
 use tokio::time::timeout;
 
-#[cfg(feature = "cli")]
 #[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/args.rs"]
 mod args;
-#[cfg(feature = "cli")]
 #[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/etcdctl.rs"]
 mod etcdctl;
-#[cfg(feature = "cli")]
 #[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/failure.rs"]
 mod failure;
-#[cfg(feature = "cli")]
 #[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/options.rs"]
 mod options;
@@ -193,7 +189,6 @@ fn cargo(words: &[&str]) -> Option<String> {
     None
 }
 
-#[cfg(feature = "cli")]
 fn tenure(words: &[&str]) -> Option<String> {
     use clap::error::ErrorKind;
     use clap::{CommandFactory, Parser};
@@ -208,11 +203,6 @@ fn tenure(words: &[&str]) -> Option<String> {
     let error = args::Arguments::try_parse_from(["tenure"].into_iter().chain(filled)).err()?;
     let help = [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind());
     (!help).then(|| error.to_string())
-}
-
-#[cfg(not(feature = "cli"))]
-fn tenure(_: &[&str]) -> Option<String> {
-    None
 }
 
 #[test]
@@ -240,7 +230,6 @@ fn every_command_line_can_be_typed() {
 }
 
 /// Otherwise only `--help` tells that a flag exists.
-#[cfg(feature = "cli")]
 #[test]
 fn the_page_of_the_command_names_every_flag() {
     let page = Page::read("docs/command.md");
@@ -265,10 +254,8 @@ fn wrong_command_lines_are_found() {
     ] {
         assert!(flaw(line).is_some(), "{line}");
     }
-    if cfg!(feature = "cli") {
-        for line in ["tenure nowhere", "tenure lock --nowhere name", "tenure show --json"] {
-            assert!(flaw(line).is_some(), "{line}");
-        }
+    for line in ["tenure nowhere", "tenure lock --nowhere name", "tenure show --json"] {
+        assert!(flaw(line).is_some(), "{line}");
     }
 }
 

@@ -30,7 +30,7 @@ mod shared;
 mod stream;
 pub(super) mod world;
 
-/// 50,000 schedules over every plan, or as many as `TENURE_SEEDS` says, from `TENURE_FROM` on; or, told by
+/// 1,000 schedules over every plan, or as many as `TENURE_SEEDS` says, from `TENURE_FROM` on; or, told by
 /// `TENURE_REPLAY`, a single one that is printed step by step.
 #[test]
 fn no_schedule_breaks_a_promise() {

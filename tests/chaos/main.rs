@@ -77,7 +77,7 @@ use crate::worker::Workload;
 
 const TTL: Duration = Duration::from_secs(3);
 
-const SECONDS: u64 = 120;
+const SECONDS: u64 = 10;
 
 fn main() -> ExitCode {
     if let Ok(config) = env::var(worker::VARIABLE) {

@@ -1,5 +1,4 @@
 //! The command `tenure`, run as a process: its exit codes, how it treats its child, and how it ends it.
-#![cfg(feature = "cli")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! `tenure join`, `tenure members` and `tenure partitions`, run as processes.
-#![cfg(feature = "cli")]
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

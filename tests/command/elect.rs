@@ -1,5 +1,4 @@
 //! `tenure elect` with priorities, as a sidecar, and behind HAProxy.
-#![cfg(feature = "cli")]
 
 use super::cli::{Running, code, tenure};
 use super::operations::{blocks, read};

@@ -1,6 +1,5 @@
 //! What others have written to etcd reaches no terminal and no log as it is: it could clear the screen, or show one name
 //! as another.
-#![cfg(feature = "cli")]
 
 use std::process::{Output, Stdio};
 use std::sync::Arc;

@@ -26,7 +26,12 @@ fn built() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let build = || {
         let mut cargo = std::process::Command::new(env!("CARGO"));
-        let built = cargo.args(["build", "--quiet", "--examples", "--features=cli"]).current_dir(ROOT).status();
+        // `cargo test` sets these for this program. Build scripts of dependencies watch them, and would run again.
+        let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
+            cargo.env_remove(name);
+        }
+        let built = cargo.args(["build", "--quiet", "--examples"]).current_dir(ROOT).status();
         assert!(built.expect("cargo is there").success());
         let test = env::current_exe().expect("it has a path");
         test.ancestors().nth(2).expect("below the profile's directory").join("examples")

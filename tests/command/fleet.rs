@@ -1,5 +1,4 @@
 //! The same command line on several machines: a leader behind a load balancer, a number for each, and a schedule.
-#![cfg(feature = "cli")]
 
 use std::process::Stdio;
 

@@ -1,5 +1,4 @@
 //! The command shows a job as a job, and tells of slots that are missed.
-#![cfg(feature = "cli")]
 
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};

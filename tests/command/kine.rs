@@ -1,5 +1,4 @@
 //! kine, the store of k3s, speaks only the part of etcd's protocol that Kubernetes uses.
-#![cfg(feature = "cli")]
 
 use bytes::Bytes;
 use h2::server::SendResponse;

@@ -1,5 +1,4 @@
 //! What operators copy: the dashboard, the alert rules, the manifests, and the commands for when something is stuck.
-#![cfg(feature = "cli")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! The permissions that the guide names suffice for every operation, and none of them can be left out.
-#![cfg(feature = "cli")]
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! What becomes of the processes of a command, in each way in which a hold can end.
-#![cfg(all(feature = "cli", target_os = "linux"))]
+#![cfg(target_os = "linux")]
 
 use std::fs;
 use std::panic::AssertUnwindSafe;

@@ -1,5 +1,4 @@
 //! What the crate promises for work under a hold, the command promises for the program that it runs.
-#![cfg(feature = "cli")]
 
 use std::fs::{self, File};
 use std::io::Write as _;

@@ -1,7 +1,6 @@
 //! A lease directory and `tenure reap`: the lease of a dead process ends at once, and that of a living one never does.
 //!
 //! The leases last longer than any test waits. So if one ends, somebody has revoked it.
-#![cfg(feature = "cli")]
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! `tenure serve`: the page in a real browser, and what a monitoring system reads.
-#![cfg(feature = "cli")]
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,5 +1,4 @@
 //! The command shows what is in etcd: keys without a lease, values that are no text, pools, priorities, and whom it waits for.
-#![cfg(feature = "cli")]
 
 use std::process::Stdio;
 

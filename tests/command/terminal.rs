@@ -1,5 +1,5 @@
 //! `tenure lock` at a terminal, alone and under a shell. `script` of util-linux provides the terminal.
-#![cfg(all(feature = "cli", target_os = "linux"))]
+#![cfg(target_os = "linux")]
 
 use std::path::Path;
 use std::process::Stdio;

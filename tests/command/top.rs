@@ -1,6 +1,6 @@
 //! `tenure top`, in a terminal and without one. `script` from util-linux provides the terminal, and `vt100` reads the
 //! screen.
-#![cfg(all(feature = "cli", target_os = "linux"))]
+#![cfg(target_os = "linux")]
 
 use std::fs;
 use std::num::NonZeroU16;

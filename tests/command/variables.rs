@@ -1,5 +1,4 @@
 //! The variables of `etcdctl` that have no flag here: each is honoured, or named in a message.
-#![cfg(feature = "cli")]
 
 use crate::cli::{output, tenure};
 use crate::common::{TestResult, World, on_etcd, soon};

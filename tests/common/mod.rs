@@ -49,9 +49,10 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// A TTL that no test outlives, where no lease is to be renewed or to expire meanwhile.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
-/// Whether this run is to be short: then what is repeated or random gets a smaller number of tries.
+/// Whether this run is to be short: then what is repeated or random gets a smaller number of tries. `scripts/test --full`
+/// asks for a long one.
 pub(crate) fn short() -> bool {
-    std::env::var_os("TENURE_SHORT").is_some()
+    std::env::var_os("TENURE_FULL").is_none()
 }
 
 /// Random numbers that are the same in each run, unless `TENURE_SEED` changes.

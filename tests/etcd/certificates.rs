@@ -1,5 +1,4 @@
 //! Certificates that are replaced while sessions and commands run, as cert-manager does it every few weeks or hours.
-#![cfg(feature = "cli")]
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -459,7 +459,9 @@ fn the_etcd_in_memory_answers_as_a_real_one_does() {
         (etcd, clients)
     });
     let case = std::cell::Cell::new(0);
-    let mut runner = TestRunner::new(Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() });
+    let cases = if crate::common::short() { 32 } else { Config::default().cases };
+    let mut runner =
+        TestRunner::new(Config { cases, failure_persistence: None, max_shrink_iters: 0, ..Config::default() });
     let compared = runner.run(&steps(), |steps| {
         case.set(case.get() + 1);
         runtime.block_on(async {

@@ -1,5 +1,4 @@
 //! Users and passwords, while authentication is off and when it is switched on.
-#![cfg(feature = "cli")]
 
 use std::process::Output;
 

@@ -1,5 +1,4 @@
 //! TLS to etcd, with certificates made by the test: what connects, and what the errors say if something is wrong.
-#![cfg(feature = "cli")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! Settings as people type and save them: they are read, or the error names what is wrong.
-#![cfg(feature = "cli")]
 
 use std::fs;
 use std::process::Stdio;

@@ -1,6 +1,5 @@
 //! etcd's history is rewound: groups, partitions, requests, hand-overs of the leadership, viewers and the command start
 //! afresh from what is true now. `restored_locks.rs` tests the same for locks and observers.
-#![cfg(feature = "cli")]
 
 use std::collections::BTreeMap;
 use std::process::Stdio;

@@ -61,7 +61,6 @@ async fn a_lock_is_handed_over_while_etcd_is_silent() {
 }
 
 /// The command tells CMD its key, and hands over directly all the same.
-#[cfg(feature = "cli")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_hands_over_while_etcd_is_silent() {
     use std::process::Stdio;

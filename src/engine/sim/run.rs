@@ -24,7 +24,7 @@ pub(super) fn from_environment() {
     hush();
     let failure = match number("TENURE_REPLAY") {
         Some(seed) => replay_seed(seed),
-        None => run(number("TENURE_FROM").unwrap_or(1), number("TENURE_SEEDS").unwrap_or(50_000)),
+        None => run(number("TENURE_FROM").unwrap_or(1), number("TENURE_SEEDS").unwrap_or(1_000)),
     };
     if let Some(failure) = failure {
         panic!("{}", report(&failure));
