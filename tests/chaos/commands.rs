@@ -32,6 +32,10 @@ const TICK: Nanos = SECOND / 100;
 
 /// Runs commands under locks, again and again, until `over`.
 pub(crate) async fn turns(stage: &Stage, over: CancellationToken) {
+    if !Path::new(CLOCK).exists() {
+        println!("skipped: commands take no part in the chaos, since their clock {CLOCK} is missing");
+        return;
+    }
     let turns = async |name, pause| {
         for ask in 0.. {
             let program = if ask % 2 == 0 { Program::Etcdctl } else { Program::Tenure };

@@ -310,6 +310,11 @@ async fn every_command_of_the_troubleshooting_page_works() -> TestResult {
             shell.args(["-c", command]).env("PATH", &path).env("TOKEN", held.token().to_string());
             shell.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).env("ETCDCTL_API", "3").kill_on_drop(true);
             let output = soon(command, shell.output()).await?;
+            // macOS has no `timeout`.
+            if command.trim_start().starts_with("timeout ") && output.status.code() == Some(127) {
+                println!("skipped: `timeout` is not installed");
+                continue;
+            }
             // 124: a time limit ended what would go on.
             let expected = if command.contains("timeout") { [0, 124] } else { [0, 0] };
             let code = output.status.code().unwrap_or(-1);

@@ -175,11 +175,11 @@ async fn a_hold_that_had_ended_before_the_command_is_lost() -> TestResult {
         let detour = world.detour()?;
         let line = format!("lock --ttl=120s --endpoints={} name", detour.endpoint);
         let mut running = start(world, &line, "echo $$; read word")?;
-        let process = format!("/proc/{}", running.line().await?);
+        let process = running.line().await?;
         detour.link.set(Mode::Freeze);
         world.client().delete(world.keys("name/").await.remove(0), None).await?;
         running.child.stdin.take().ok_or("it is piped")?.write_all(b"end\n").await?;
-        until("the command has ended", async || !fs::exists(&process).unwrap_or(false)).await;
+        until("the command has ended", async || !crate::common::exists(&process)).await;
         detour.link.set(Mode::Pass);
         running.ends_with(125).await?;
         forget_all(world).await

@@ -469,6 +469,12 @@ pub(crate) fn as_from_a_terminal(program: &str) -> Command {
     command
 }
 
+/// Whether the process with this id exists. One that has ended exists until its parent has waited for it.
+pub(crate) fn exists(process: &str) -> bool {
+    let id = process.parse().ok().and_then(rustix::process::Pid::from_raw).expect("it is the id of a process");
+    rustix::process::test_kill_process(id).is_ok()
+}
+
 /// The exit code as shells have it: after signal N it is 128 + N.
 pub(crate) fn exit_code(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| status.signal().map(|signal| 128 + signal))
