@@ -69,7 +69,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        line: ["3.5", "3.6"]
+        line: ["3.5", "3.6", "3.7"]
     steps:
       - uses: actions/checkout@v4
       - run: scripts/setup --all
