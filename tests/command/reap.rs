@@ -10,7 +10,7 @@ use std::{env, fs, io, process, thread};
 
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use tempfile::{TempDir, tempdir};
+use tempfile::tempdir;
 use tenure::etcd_client::Permission;
 use tenure::{Error, Loss, Session, SessionBuilder, connect_options};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -258,6 +258,83 @@ async fn a_forked_child_keeps_the_lease_and_another_program_does_not() -> TestRe
     .await
 }
 
+/// The kernel kills the command with `tenure`, but not what the command has started.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_lease_of_a_killed_tenure_lasts_until_the_processes_of_its_command_have_ended() -> TestResult {
+    use rustix::process::{Pid, Signal, getsid, kill_process};
+
+    const CLOSE: &str = r#"for n in $(seq 3 99); do eval "exec $n>&-"; done;"#;
+    let pid = |text: &str| text.parse().ok().and_then(Pid::from_raw);
+    let helper_of = |parent: u32| {
+        let processes = entries(Path::new("/proc")).into_iter();
+        let read = |process: &Path, file| fs::read_to_string(process.join(file)).unwrap_or_default();
+        let mut children = processes.filter(|process| read(process, "status").contains(&format!("PPid:\t{parent}\n")));
+        let helper = children.find(|child| read(child, "cmdline").contains("__guard-group"))?;
+        // It is ready when it has a session of its own.
+        pid(helper.file_name()?.to_str()?).filter(|&helper| getsid(Some(helper)) == Ok(helper))
+    };
+    on_etcd(async |world| {
+        // What the script does first, and what happens to the process that would kill it.
+        let cases: [(&[&str], &str, Option<Signal>); 5] = [
+            (&["lock", "late"], CLOSE, Some(Signal::STOP)),
+            (&["once", "late-job", "--every=1h", "--keep=1s"], CLOSE, Some(Signal::STOP)),
+            (&["elect", "alone", "value"], "", Some(Signal::KILL)),
+            (&["lock", "number", "--number=2"], "", Some(Signal::KILL)),
+            (&["join", "group", "value"], "", None),
+        ];
+        try_join_all(cases.map(async |(args, first, signal)| -> TestResult {
+            let dir = tempdir()?;
+            let mut command = tenure(world, args);
+            let script = format!("{first} sleep 120 & echo $!; wait");
+            command.args(["--ttl=120", "--identity=it", "--", "bash", "-c", &script]);
+            command.env("TENURE_LEASE_DIR", dir.path());
+            let mut running = Running::start(command)?;
+            let worker = pid(&running.line().await?).ok_or("no process")?;
+            let mut last = (worker, Signal::KILL);
+            if let Some(signal) = signal {
+                let parent = running.child.id().expect("it runs");
+                until("the helper is ready", async || helper_of(parent).is_some()).await;
+                let helper = helper_of(parent).expect("it lives");
+                kill_process(helper, signal)?;
+                if signal == Signal::STOP {
+                    last = (helper, Signal::CONT);
+                }
+            }
+            running.child.kill().await?;
+            let said = reap(world, dir.path(), &[]).await;
+            let mut follower = follow(world, dir.path())?;
+            kill_process(last.0, last.1)?;
+            assert_eq!(said?, "", "{args:?}");
+            assert!(follower.line().await?.starts_with("reaped it lease "), "{args:?}");
+            Ok(())
+        }))
+        .await?;
+        // The records of the job have leases of their own.
+        for lease in world.leases().await {
+            let _ = world.client().lease_revoke(lease).await;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_command_reaps_when_it_starts_and_leaves_no_file() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        Holder::start(world, dir.path(), "name").await?.kill().await?;
+        let args = ["lock", "name", "--quiet", "--lease-dir", text(dir.path()), "--", "true"];
+        assert_eq!(code(world, &args).await?, (Some(0), String::new()));
+        // It may end before it has removed the file of the dead process.
+        assert_eq!(reap(world, dir.path(), &[]).await?, "");
+        assert_eq!(code(world, &args).await?, (Some(0), String::new()));
+        assert!(entries(dir.path()).is_empty());
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn only_the_very_file_ends_a_lease() -> TestResult {
     on_etcd(async |world| {
@@ -454,7 +531,7 @@ async fn a_directory_that_fails_later_costs_one_warning() -> TestResult {
     let (log, _listening) = listen();
     let etcd = tenure::testing::FakeEtcd::new();
     let mut client = etcd.client().await?;
-    let dir: TempDir = tempdir()?;
+    let dir = tempdir()?;
     let session = Session::builder(client.clone()).lease_dir(dir.path()).open().await?;
     fs::remove_dir_all(dir.path())?;
     equals("warnings", 1, async || count(&log, "the file was deleted")).await;
@@ -483,8 +560,10 @@ async fn a_directory_that_cannot_be_used_is_named() -> TestResult {
             let error = Session::builder(world.client()).lease_dir(&path).open().await.expect_err("it is no use");
             assert!(matches!(error, Error::InvalidOption { option: "lease_dir", .. }), "{error}");
             assert!(error.to_string().contains(text(&path)), "{error}");
-            let (code, said) = code(world, &["reap", text(&path), "--follow"]).await?;
-            assert!(code == Some(2) && said.contains(text(&path)), "{said}");
+            for args in [&["reap", text(&path), "--follow"][..], &["lock", "name", "--lease-dir", text(&path)]] {
+                let (code, said) = code(world, args).await?;
+                assert!(code == Some(2) && said.contains(text(&path)), "{said}");
+            }
         }
         Ok(())
     })

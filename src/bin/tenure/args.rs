@@ -87,6 +87,9 @@ pub(crate) struct Common {
         global = true
     )]
     pub(crate) namespace: String,
+    /// Keep a locked file for the lease in this directory, so that `tenure reap` or a restart ends the lease after a crash.
+    #[arg(long, env = "TENURE_LEASE_DIR", value_name = "DIR", global = true)]
+    pub(crate) lease_dir: Option<PathBuf>,
     #[arg(skip)]
     pub(crate) etcdctl: Variables,
 }

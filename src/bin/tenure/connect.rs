@@ -71,6 +71,9 @@ pub(crate) async fn session(
     if let Some(direct) = direct {
         builder = builder.direct(Direct::bind(direct));
     }
+    if let Some(dir) = &common.lease_dir {
+        builder = builder.lease_dir(dir);
+    }
     // Otherwise a session gives up after 2 s if nobody listens, and after 5 s if nobody answers.
     let patience = common.dial_timeout.max(limit.unwrap_or_default());
     if patience > Duration::from_secs(2) {

@@ -14,7 +14,6 @@ mod connect;
 mod etcdctl;
 /// A file of the library, which does not export it.
 #[path = "../../session/lease/evidence.rs"]
-#[expect(dead_code, unused_imports, reason = "the command owns no file")]
 mod evidence;
 mod failure;
 mod files;

@@ -11,6 +11,7 @@
 //! | [`signals`] | Which signals are passed on, and which end `tenure`? |
 //! | [`watchdog`] | When does the command get SIGTERM and SIGKILL? |
 //! | [`kill_helper`] | Who kills it if `tenure` itself is killed or stopped? |
+//! | [`lease_lock`] | Why does no reaper end the lease before that? |
 
 mod child;
 pub(crate) mod descendants;
@@ -18,6 +19,7 @@ pub(crate) mod held;
 pub(crate) mod job;
 pub(crate) mod kill_helper;
 pub(crate) mod launcher;
+pub(crate) mod lease_lock;
 pub(crate) mod run;
 pub(crate) mod signals;
 pub(crate) mod terminal;

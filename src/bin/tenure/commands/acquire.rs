@@ -79,7 +79,8 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     };
     if let Some(period) = every {
         let follow = async |session: &Session, signals: &mut Signals| {
-            schedule::follow(session, job(session).claim_every(period)?, &options, signals, output).await
+            let schedule = job(session).claim_every(period)?;
+            schedule::follow(session, schedule, &options, common.lease_dir.as_deref(), signals, output).await
         };
         return in_session(common, for_hold(&options, None)?, TimeLimit::from_now(None), &FORWARDED, follow).await;
     }
@@ -158,7 +159,10 @@ pub(super) async fn keep(
         match hold {
             None => Ok(Exit::SUCCESS),
             Some(hold) if options.command.is_empty() => until_interrupted(hold, options, signals, output).await,
-            Some(hold) => run::command(session, hold, options, || wanted.check.withdraw(), signals, output).await,
+            Some(hold) => {
+                let lease_dir = common.lease_dir.as_deref();
+                run::command(session, hold, options, lease_dir, || wanted.check.withdraw(), signals, output).await
+            }
         }
     };
     in_session(common, for_hold(options, direct)?, wanted.limit, &FORWARDED, work).await

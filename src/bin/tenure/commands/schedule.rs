@@ -1,5 +1,7 @@
 //! `tenure once --every`: runs the command for each slot that this machine gets.
 
+use std::path::Path;
+
 use rustix::process::Signal;
 use tenure::{Schedule, Session};
 
@@ -15,6 +17,7 @@ pub(crate) async fn follow(
     session: &Session,
     mut schedule: Schedule<'_>,
     options: &HoldOptions,
+    lease_dir: Option<&Path>,
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
@@ -25,7 +28,7 @@ pub(crate) async fn follow(
             next = next(session, &mut schedule) => next?,
         };
         let name = hold.name().to_owned();
-        match run::command(session, hold, options, || (), signals, output).await {
+        match run::command(session, hold, options, lease_dir, || (), signals, output).await {
             Ok(Exit::SUCCESS) => {}
             Ok(exit) => output.note(format_args!("{name}: slot {slot} has failed with exit code {}", exit.code())),
             Err(failure) => output.note(format_args!("{} (slot {slot})", failure.message)),

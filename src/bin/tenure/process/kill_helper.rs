@@ -32,10 +32,11 @@ pub(crate) struct KillHelper {
 }
 
 impl KillHelper {
-    pub(crate) fn start(descendants: Descendants) -> io::Result<Self> {
+    /// The helper keeps `kept` open for as long as it lives.
+    pub(crate) fn start(descendants: Descendants, kept: Option<File>) -> io::Result<Self> {
         let mut command = launcher::this_program()?;
         command.arg(ASKED).arg(descendants.session.to_string()).args(descendants.mark.map(|mark| mark.to_string()));
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.stdin(Stdio::piped()).stdout(kept.map_or_else(Stdio::null, Stdio::from)).stderr(Stdio::null());
         launcher::set_terminal_stops(true);
         let mut process = command.spawn()?;
         let pipe = process.stdin.take().expect("it is piped");

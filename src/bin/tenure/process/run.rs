@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -14,9 +15,9 @@ use super::descendants::Descendants;
 use super::held::Hold;
 use super::job::{Job, UnderHold};
 use super::kill_helper::KillHelper;
-use super::launcher;
 use super::signals::Signals;
 use super::watchdog::{Escalation, KILL, Watchdog, WatchdogConfig};
+use super::{launcher, lease_lock};
 use crate::failure::{Exit, Failure, LOST, OTHER};
 use crate::options::{HoldOptions, OnRevocation};
 use crate::output::{HoldEvent, Output};
@@ -26,13 +27,14 @@ pub(crate) async fn command(
     session: &Session,
     hold: Hold,
     options: &HoldOptions,
+    lease_dir: Option<&Path>,
     on_end: impl Fn(),
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
     output.hold_aside(HoldEvent::Held, &hold);
     let hold = Arc::new(hold);
-    let ended = watch(session, &hold, options, on_end, signals, output).await?;
+    let ended = watch(session, &hold, options, lease_dir, on_end, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
     if ended.was_lost {
         match timeout(2 * KILL, hold.lost()).await {
@@ -95,6 +97,7 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
 fn start<'a>(
     under: UnderHold<'a>,
     command: &[OsString],
+    lease_dir: Option<&Path>,
     descendants: Descendants,
     output: Output,
 ) -> io::Result<Job<'a>> {
@@ -115,6 +118,7 @@ fn start<'a>(
         Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
     let mut command = launcher::command(command, descendants, Some(Signal::KILL))?;
+    let _lock = lease_lock::inheritable(lease_dir, hold.lease())?;
     Job::start(command.envs(env).envs(own), descendants, Some(under), output)
 }
 
@@ -135,14 +139,16 @@ async fn watch(
     session: &Session,
     hold: &Arc<Hold>,
     options: &HoldOptions,
+    lease_dir: Option<&Path>,
     on_end: impl Fn(),
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
     let descendants = Descendants::marked();
-    let kill_helper = KillHelper::start(descendants).map_err(cannot_start("a process"))?;
+    let kill_helper = lease_lock::take(lease_dir, hold.lease()).and_then(|lock| KillHelper::start(descendants, lock));
+    let kill_helper = kill_helper.map_err(cannot_start("a process"))?;
     let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
-    let mut job = start(under, &options.command, descendants, output).map_err(cannot_start("a process"))?;
+    let mut job = start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
     let (escalations, mut done) = unbounded_channel();
     let watch = WatchdogConfig {
         hold: hold.clone(),
