@@ -1,9 +1,9 @@
 //! The demo: three processes elect a leader, and six take a lock in turn.
 //!
-//! A leader is killed with SIGKILL, and the next one leads when its lease has expired. A leader is stopped with
-//! SIGTERM, and the next one leads within milliseconds. Six workers get a lock in the order in which they queued. A
-//! seventh gives up after three seconds. The demo checks all of this, and its exit code is 0 only if everything was
-//! right.
+//! A leader is killed with SIGKILL, and the next one leads when its lease has expired. Another is killed and started
+//! again: it finds the old lease in its lease directory, and the next one leads within milliseconds. So it does when a
+//! leader is stopped with SIGTERM. Six workers get a lock in the order in which they queued. A seventh gives up after
+//! three seconds. The demo checks all of this, and its exit code is 0 only if everything was right.
 //!
 //! ```text
 //! cargo run --example failover
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     let Some(outcome) = stop.run_until_cancelled(common::etcd()).await else { return Ok(interrupted()) };
     let etcd = outcome?;
     let namespace = format!("tenure-demo-{}/", std::process::id());
-    let session = role::session(&etcd.endpoints, "demo", &namespace).await?;
+    let session = role::builder(&etcd.endpoints, "demo", &namespace).await?.open().await?;
 
     let stage = Stage::set(etcd.endpoints.clone(), namespace.clone())?;
     let told = stop.run_until_cancelled(story::tell(stage, &session)).await;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tenure::etcd_client::Client;
-use tenure::{FencingToken, Session, connect_options};
+use tenure::{FencingToken, Session, SessionBuilder, connect_options};
 
 use super::{common, replica, worker};
 
-/// The lease of every process: how long a crash keeps the others waiting.
+/// The lease of every process: how long a crash keeps the others waiting, unless somebody reaps the lease.
 pub(crate) const TTL: Duration = Duration::from_secs(3);
 
 pub(crate) const ELECTION: &str = "service";
@@ -20,6 +20,7 @@ pub(crate) struct Role {
     part: String,
     pub(crate) name: String,
     namespace: String,
+    lease_dir: String,
 }
 
 impl Role {
@@ -27,8 +28,8 @@ impl Role {
     pub(crate) fn of_this_process() -> anyhow::Result<Option<Self>> {
         let mut args = env::args().skip(1);
         let Some(part) = args.next() else { return Ok(None) };
-        let (name, namespace) = args.next().zip(args.next()).context("the demo takes no arguments")?;
-        Ok(Some(Self { part, name, namespace }))
+        let mut next = || args.next().context("the demo takes no arguments");
+        Ok(Some(Self { part, name: next()?, namespace: next()?, lease_dir: next()? }))
     }
 
     pub(crate) async fn play(&self) -> anyhow::Result<()> {
@@ -42,7 +43,8 @@ impl Role {
     }
 
     pub(crate) async fn session(&self) -> anyhow::Result<Session> {
-        session(&common::etcd().await?.endpoints, &self.name, &self.namespace).await
+        let builder = builder(&common::etcd().await?.endpoints, &self.name, &self.namespace).await?;
+        Ok(builder.lease_dir(&self.lease_dir).open().await?)
     }
 
     /// Tells the demo: one line, written at once.
@@ -51,7 +53,7 @@ impl Role {
     }
 }
 
-pub(crate) async fn session(endpoints: &[String], name: &str, namespace: &str) -> anyhow::Result<Session> {
+pub(crate) async fn builder(endpoints: &[String], name: &str, namespace: &str) -> anyhow::Result<SessionBuilder> {
     let client = Client::connect(endpoints, Some(connect_options())).await?;
-    Ok(Session::builder(client).ttl(TTL).identity(name).namespace(namespace).open().await?)
+    Ok(Session::builder(client).ttl(TTL).identity(name).namespace(namespace))
 }

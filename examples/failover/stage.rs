@@ -2,14 +2,14 @@
 //!
 //! All processes write into one pipe, so their lines arrive in the order in which they were written.
 
-use std::env;
 use std::io::{self, BufRead, BufReader};
 use std::process::Stdio;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{env, fs, thread};
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -23,6 +23,8 @@ pub(crate) struct Stage {
     pub(crate) timeline: Timeline,
     pub(crate) endpoints: Vec<String>,
     pub(crate) namespace: String,
+    /// Each name has a lease directory in it, as if it had a machine of its own.
+    machines: TempDir,
     pipe: io::PipeWriter,
     lines: mpsc::UnboundedReceiver<Line>,
 }
@@ -45,13 +47,16 @@ impl Stage {
                 let _ = heard.send(Line::parse(&line));
             }
         });
-        Ok(Self { timeline: Timeline::begin(), endpoints, namespace, pipe, lines })
+        Ok(Self { timeline: Timeline::begin(), endpoints, namespace, machines: tempfile::tempdir()?, pipe, lines })
     }
 
     /// Starts this program again, in a part, under a name.
     pub(crate) fn start(&self, part: &str, name: &str) -> anyhow::Result<Actor> {
+        let lease_dir = self.machines.path().join(name);
+        fs::create_dir_all(&lease_dir)?;
         let mut child = Command::new(env::current_exe()?)
             .args([part, name, &self.namespace])
+            .arg(lease_dir)
             .env("ETCD_ENDPOINTS", self.endpoints.join(","))
             .stdin(Stdio::piped())
             .stdout(self.pipe.try_clone()?)
@@ -115,6 +120,11 @@ impl Actor {
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let pid = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         Ok(kill_process(pid.with_context(|| format!("{} has ended", self.name))?, signal)?)
+    }
+
+    /// Kills the process, and waits until it has ended, as a supervisor does.
+    pub(crate) async fn kill(mut self) -> anyhow::Result<()> {
+        Ok(self.child.kill().await?)
     }
 
     /// Waits until the process has ended by itself, in good order.

@@ -12,8 +12,11 @@ use super::stage::{Actor, SOON, Stage, until};
 use super::timeline::Timeline;
 use super::worker::PATIENCE;
 
-/// The promise after a crash.
+/// The promise after a crash that nobody reaps.
 const TAKEOVER: Duration = TTL.saturating_add(Duration::from_secs(1));
+
+/// The promise after a restart: milliseconds. A busy machine needs longer, but no lease expires so soon.
+const RESTART: Duration = Duration::from_millis(1_500);
 
 /// The promise after a SIGTERM: milliseconds, with room for a busy machine.
 const HANDOVER: Duration = Duration::from_millis(250);
@@ -29,11 +32,14 @@ pub(crate) async fn tell(mut stage: Stage, session: &Session) -> anyhow::Result<
     stage.note("demo", &format!("etcd at {}, leases of {TTL:?}", stage.endpoints.join(", ")), None);
     let [first, second, third] = stand(&mut stage, &election).await?;
 
-    stage.timeline.title("The leader crashes");
+    stage.timeline.title("The leader crashes, and nothing runs on its machine again");
     crash(&mut stage, first, &second).await?;
 
+    stage.timeline.title("The leader crashes, and its supervisor starts it again");
+    let last = restart(&mut stage, &election, second, &third).await?;
+
     stage.timeline.title("The leader is stopped");
-    hand_over(&mut stage, second, &third).await?;
+    hand_over(&mut stage, third, &last).await?;
 
     stage.timeline.title("Six workers take the lock in turn, first come, first served");
     let guard = mutex.lock().await?;
@@ -45,8 +51,8 @@ pub(crate) async fn tell(mut stage: Stage, session: &Session) -> anyhow::Result<
 
     stage.timeline.title("The end");
     let leader = election.leader().await?.context("nobody leads")?;
-    ensure!(leader.value() == third.name.as_bytes(), "{} should lead to the end", third.name);
-    leave(&mut stage, third).await?;
+    ensure!(leader.value() == last.name.as_bytes(), "{} should lead to the end", last.name);
+    leave(&mut stage, last).await?;
     ensure!(election.leader().await?.is_none(), "somebody leads who should have left");
     stage.expect_silence()?;
     Ok(stage.timeline)
@@ -65,22 +71,40 @@ async fn stand(stage: &mut Stage, election: &Election) -> anyhow::Result<[Actor;
 
 async fn stand_behind(stage: &Stage, election: &Election, name: &str, ahead: usize) -> anyhow::Result<Actor> {
     let actor = stage.start("replica", name)?;
+    queues(stage, election, name, ahead).await?;
+    Ok(actor)
+}
+
+async fn queues(stage: &Stage, election: &Election, name: &str, ahead: usize) -> anyhow::Result<()> {
     until(&format!("{name} has queued"), async || Ok(election.candidates().await?.len() > ahead)).await?;
     let candidate = election.candidates().await?.pop().context("there is no candidate")?;
     ensure!(candidate.identity() == name, "the newest candidate is {}, not {name}", candidate.identity());
     stage.note(name, &format!("waits, {ahead} ahead"), Some(candidate.token().into()));
-    Ok(actor)
+    Ok(())
 }
 
 async fn crash(stage: &mut Stage, leader: Actor, next: &Actor) -> anyhow::Result<()> {
     let killed = stage.note(&leader.name, "SIGKILL", None);
-    leader.signal(Signal::KILL)?;
+    leader.kill().await?;
     let leads = stage.expect(&next.name, "leads", TAKEOVER).await?;
     let after = leads.at - killed;
     ensure!(after <= TAKEOVER, "{} led {after:.3?} after the crash, later than TTL + 1 s", next.name);
     stage.timeline.checked(&format!("led {after:.3?} after the crash; promised within TTL + 1s = {TAKEOVER:?}"));
     sleep(LOOK).await;
     Ok(())
+}
+
+async fn restart(stage: &mut Stage, election: &Election, leader: Actor, next: &Actor) -> anyhow::Result<Actor> {
+    let name = leader.name.clone();
+    let killed = stage.note(&name, "SIGKILL", None);
+    leader.kill().await?;
+    stage.note(&name, "starts again, with the same lease directory", None);
+    let restarted = stage.start("replica", &name)?;
+    let after = stage.expect(&next.name, "leads", SOON).await?.at - killed;
+    ensure!(after <= RESTART, "{} led {after:.3?} after the crash, later than {RESTART:?}", next.name);
+    queues(stage, election, &name, 1).await?;
+    stage.timeline.checked(&format!("led {after:.1?} after the crash: the new process has revoked the old lease"));
+    Ok(restarted)
 }
 
 async fn hand_over(stage: &mut Stage, leader: Actor, next: &Actor) -> anyhow::Result<()> {

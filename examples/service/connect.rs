@@ -22,7 +22,8 @@ pub(crate) fn session() -> anyhow::Result<SessionBuilder> {
         bail!("{other} is not supported: this service reads only {}", VARIABLES.join(", "));
     }
     let endpoints = variable("ETCDCTL_ENDPOINTS").context("ETCDCTL_ENDPOINTS is not set")?;
-    Ok(SessionBuilder::connect_with_fn(endpoints.split(',').collect::<Vec<_>>(), options))
+    let builder = SessionBuilder::connect_with_fn(endpoints.split(',').collect::<Vec<_>>(), options);
+    Ok(if let Some(dir) = variable("TENURE_LEASE_DIR") { builder.lease_dir(dir) } else { builder })
 }
 
 /// Called for every connection, so that renewed certificates are used.

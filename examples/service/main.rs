@@ -10,6 +10,7 @@
 //! ```
 //!
 //! `--advertise` is the address at which others reach this replica, if it is not the one on which it listens.
+//! With a lease directory in `TENURE_LEASE_DIR`, a crash costs milliseconds instead of the TTL.
 //!
 //! After SIGTERM or Ctrl-C, the work ends first, then the leadership, then the session.
 
