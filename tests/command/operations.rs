@@ -112,7 +112,7 @@ struct Container {
     words: Vec<String>,
     /// Its environment. A value that Kubernetes fills in is empty.
     variables: BTreeMap<String, String>,
-    /// The files that its volumes bring.
+    /// The files and the empty directories that its volumes bring.
     files: BTreeSet<String>,
     /// Kubernetes ends it after the others.
     ends_last: bool,
@@ -158,7 +158,11 @@ fn containers() -> Vec<Container> {
                 let volume = list(&spec["volumes"]).find(|volume| volume["name"] == mount["name"]);
                 let volume = volume.unwrap_or_else(|| panic!("no volume for {mount:?}"));
                 let path = text(&mount["mountPath"]);
-                files.extend(secret(&volume["secret"]["secretName"]).keys().map(|file| format!("{path}/{file}")));
+                if volume["emptyDir"].is_badvalue() {
+                    files.extend(secret(&volume["secret"]["secretName"]).keys().map(|file| format!("{path}/{file}")));
+                } else {
+                    files.insert(path);
+                }
             }
             let words = list(&container["command"]).chain(list(&container["args"])).map(text).collect();
             let (name, image) = (text(&container["name"]), text(&container["image"]));
@@ -188,7 +192,7 @@ fn the_manifests_set_each_variable_and_mount_each_file_that_is_used() {
         let set: BTreeSet<_> = variables.keys().filter(|name| name.starts_with("ETCDCTL_")).cloned().collect();
         // `importer` stands for a program that does not use etcd.
         assert!(set == by_example || name == "importer", "{name} has {set:?} and reads {by_example:?}");
-        for path in variables.values().filter(|value| value.starts_with('/')) {
+        for path in variables.values().chain(&words).filter(|value| value.starts_with('/')) {
             assert!(files.contains(path), "{name}: {path} is not mounted");
         }
     }
@@ -263,7 +267,11 @@ async fn what_the_manifests_run_works_with_the_roles_of_the_page() -> TestResult
         for container in containers().into_iter().filter(|container| container.image.starts_with("tenure")) {
             let reserved = Port::reserve()?;
             let port = reserved.address.port();
+            let leases = tempfile::tempdir()?;
+            let stale = leases.path().join("tenure-1.lease");
+            std::fs::write(&stale, "")?;
             let local = |word: &String| match word.rsplit_once(':') {
+                _ if container.files.contains(word) => leases.path().display().to_string(),
                 Some((_, "4040" | "9460")) => format!("127.0.0.1:{port}"),
                 _ => word.replace("$(POD_IP)", "10.0.0.7"),
             };
@@ -275,7 +283,8 @@ async fn what_the_manifests_run_works_with_the_roles_of_the_page() -> TestResult
             let mut running = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
             until("it answers", async || {
                 assert!(running.try_wait().is_ok_and(|ended| ended.is_none()), "{} has ended", container.name);
-                is_well(port).await.unwrap_or(false)
+                // The reaper has no port. It looks at the files when etcd has answered.
+                !stale.exists() || is_well(port).await.unwrap_or(false)
             })
             .await;
             terminate(running).await?;
