@@ -239,3 +239,35 @@ async fn a_compaction_during_the_first_read_is_no_error() -> TestResult {
     })
     .await
 }
+
+#[tokio::test]
+async fn revoke_reaches_the_holders_that_show_lists_for_a_pool() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut holders = Vec::new();
+        for _ in 0..3 {
+            let mut holder = Running::start(tenure(world, &["lock", "--number=3", "--on-revocation=term", "gpu"]))?;
+            holder.line().await?;
+            holders.push(holder);
+        }
+        let token = json_of(world, &["--json", "show", "gpu"]).await?[0]["token"].to_string();
+        let mut waiter = Running::start(tenure(world, &["lock", "--number=3", "--on-revocation=term", "gpu"]))?;
+        equals("it waits", 4, async || {
+            json_of(world, &["--json", "show", "gpu"]).await.expect("it runs").as_array().map_or(0, Vec::len)
+        })
+        .await;
+        assert_eq!(code(world, &["revoke", "gpu", "--force", &token]).await?.0, Some(0));
+        waiter.line().await?;
+        holders.push(waiter);
+
+        let asked = String::from_utf8(output(tenure(world, &["revoke", "gpu"])).await?.stdout)?;
+        assert!(asked.matches("asked ").count() == 3 && asked.ends_with("released gpu\n"), "{asked}");
+        let mut codes = Vec::new();
+        for holder in &mut holders {
+            codes.push(soon("it ends", holder.child.wait()).await?.code());
+        }
+        codes.sort();
+        assert_eq!(codes, [0, 0, 0, 125].map(Some));
+        Ok(())
+    })
+    .await
+}

@@ -41,12 +41,15 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) async fn connect(common: &Common) -> Result<Self, Failure> {
-        let client = connect::client(common).await?;
+        Ok(Self::new(connect::client(common).await?, common))
+    }
+
+    pub(crate) fn new(client: Client, common: &Common) -> Self {
         let viewer = Viewer::new(client.clone()).namespace(&common.namespace);
         let limit = common.command_timeout;
         let endpoints = common.endpoints.clone();
         let namespace = common.namespace.clone();
-        Ok(Self { client, viewer, limit, endpoints, namespace })
+        Self { client, viewer, limit, endpoints, namespace }
     }
 
     /// Returns all queues in the scope. Directories of other keys are counted only.
@@ -79,6 +82,17 @@ impl Reader {
         let (keys, revision) = self.range(&format!("{}{name}/", self.namespace), Values::Bring).await?;
         let is_number = |queue: &Queue| numbered(&queue.name).is_some_and(|(pool, _)| pool == name);
         Ok((self.queues_of(&keys).filter(is_number).collect(), revision))
+    }
+
+    /// Returns the names of the numbers that are taken, if `name` is a pool.
+    pub(crate) async fn pool(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
+        let (numbers, _) = self.numbers(name).await?;
+        let waiters = self.queue(name.to_owned()).await?;
+        let says_so = |queue: &Queue| {
+            queue.places().iter().any(|place| place.pool.and_then(|part| part.pool(&queue.name)) == Some(name))
+        };
+        let is_pool = says_so(&waiters) || numbers.iter().any(says_so);
+        Ok(is_pool.then(|| numbers.into_iter().map(|queue| queue.name).collect()))
     }
 
     fn queues_of(&self, keys: &[KeyValue]) -> impl Iterator<Item = Queue> {

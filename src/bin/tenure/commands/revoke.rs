@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::{FencingToken, Session, Waiter};
+use tenure::{FencingToken, Session};
 use tokio::time::{sleep, timeout};
 
 use super::limit::TimeLimit;
 use super::session::{in_session, interruptible, no_answer};
 use crate::args::{Common, Revoke};
+use crate::cluster::reader::Reader;
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, NOT_FREE, OTHER, UNREACHABLE};
 use crate::output::Output;
@@ -21,18 +22,36 @@ pub(crate) async fn revoke(common: &Common, revoke: Revoke, output: Output) -> R
     let limit = TimeLimit::from_now(revoke.timeout);
     let options = SessionOptions { identity: revoke.identity.as_deref(), ..SessionOptions::default() };
     let work = async |session: &Session, signals: &mut Signals| match revoke.force {
-        Some(token) => interruptible(signals, force(session, &revoke.name, token, output)).await,
+        Some(token) => interruptible(signals, force(common, session, &revoke.name, token, output)).await,
         None => interruptible(signals, ask(common, session, &revoke, limit, output)).await,
     };
     // Closing the session withdraws the request.
     in_session(common, options, limit, &ENDING, work).await
 }
 
-async fn force(session: &Session, name: &str, token: FencingToken, output: Output) -> Result<Exit, Failure> {
-    let released = session.mutex(name).force_release(token).await.map_err(|error| Failure::of(name, &error))?;
-    if !released {
-        return Err(Failure::new(OTHER, format_args!("{name}: nobody holds it with token {token}")));
+/// Returns the names of the locks that `name` stands for: for a pool its numbers, whose holders `show` lists.
+async fn locks(common: &Common, session: &Session, name: &str) -> Result<Vec<String>, Failure> {
+    let pool = Reader::new(session.client().clone(), common).pool(name).await?;
+    Ok(pool.unwrap_or_else(|| vec![name.to_owned()]))
+}
+
+async fn force(
+    common: &Common,
+    session: &Session,
+    name: &str,
+    token: FencingToken,
+    output: Output,
+) -> Result<Exit, Failure> {
+    for lock in locks(common, session, name).await? {
+        let released = session.mutex(&lock).force_release(token).await.map_err(|error| Failure::of(name, &error))?;
+        if released {
+            return report_ended(&lock, token, output).await;
+        }
     }
+    Err(Failure::new(OTHER, format_args!("{name}: nobody holds it with token {token}")))
+}
+
+async fn report_ended(name: &str, token: FencingToken, output: Output) -> Result<Exit, Failure> {
     let object = json!({ "event": "ended", "name": name, "token": i64::from(token) });
     output.line(format_args!("ended {name} token {token}"), &object).await?;
     Ok(Exit::SUCCESS)
@@ -46,31 +65,41 @@ async fn ask(
     output: Output,
 ) -> Result<Exit, Failure> {
     let failed = |error| Failure::of(name, &error);
-    // The handle of an election also finds the holders of locks, and it knows the identities of candidates.
-    let asked = timeout(limit.for_answer(), session.election(name).request_revocation(reason)).await;
-    let asked = asked.map_err(|_| no_answer(common))?.map_err(failed)?;
+    let asking = async {
+        let mut asked = Vec::new();
+        for lock in locks(common, session, name).await? {
+            // The handle of an election also finds the holders of locks, and it knows the identities of candidates.
+            let holders = session.election(&lock).request_revocation(reason).await.map_err(failed)?;
+            asked.extend(holders.into_iter().map(|holder| (lock.clone(), holder)));
+        }
+        Ok(asked)
+    };
+    let mut asked = timeout(limit.for_answer(), asking).await.unwrap_or_else(|_| Err(no_answer(common)))?;
     if asked.is_empty() {
         output.note(format_args!("{name}: nobody holds it"));
         return Ok(Exit::SUCCESS);
     }
-    for holder in &asked {
+    for (lock, holder) in &asked {
         let who = holder.identity();
         let token = holder.token();
-        let object = json!({ "event": "asked", "name": name, "identity": who, "token": i64::from(token) });
+        let object = json!({ "event": "asked", "name": lock, "identity": who, "token": i64::from(token) });
         output.line(format_args!("asked {who} token {token}"), &object).await?;
     }
-    let was_asked = |waiter: &Waiter| asked.iter().any(|holder| holder.token() == waiter.token());
     let gone = async {
-        loop {
-            match session.mutex(name).queue().await.map_err(failed) {
-                Ok(queue) if queue.iter().any(was_asked) => {}
-                Ok(_) => return Ok(()),
+        while let Some((lock, holder)) = asked.last() {
+            match session.mutex(lock).queue().await.map_err(failed) {
+                Ok(queue) if queue.iter().any(|waiter| waiter.token() == holder.token()) => {}
+                Ok(_) => {
+                    asked.pop();
+                    continue;
+                }
                 // etcd may be back within the limit.
                 Err(failure) if failure.code == UNREACHABLE && limit.length.is_some() => {}
                 Err(failure) => return Err(failure),
             }
             sleep(POLL).await;
         }
+        Ok(())
     };
     match timeout(limit.remaining().unwrap_or(Duration::MAX), gone).await {
         Ok(gone) => gone?,
