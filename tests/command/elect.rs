@@ -1,10 +1,19 @@
 //! `tenure elect` with priorities, as a sidecar, and behind HAProxy.
 
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt as _, BufReader, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
 use super::cli::{Running, code, tenure};
 use super::operations::{blocks, read};
 use crate::common::port::Port;
 use crate::common::web_proxy::{LISTEN, Program};
-use crate::common::{TestResult, World, equals, get, on_etcd, until};
+use crate::common::{TestResult, World, equals, get, on_etcd, soon, until};
 
 /// Starts `tenure elect`, and returns when it is in the queue.
 async fn candidate(world: &World, args: &[&str]) -> TestResult<Running> {
@@ -104,6 +113,61 @@ async fn a_sidecar_stays_through_an_outage_at_its_start_and_one_in_its_term() ->
         world.etcd.restart(0).await?;
         until("it leads again", async || answers(&check, "200").await).await;
         stop(sidecar).await
+    })
+    .await
+}
+
+/// Passes connections on to etcd while it has a route. Otherwise it answers 404, as an ingress does.
+async fn gateway(listener: TcpListener, etcd: String, has_route: watch::Receiver<bool>) {
+    let mut connections = JoinSet::new();
+    while let Ok((mut client, _)) = listener.accept().await {
+        let (etcd, mut has_route) = (etcd.clone(), has_route.clone());
+        connections.spawn(async move {
+            let routes = *has_route.borrow_and_update();
+            let serve = async {
+                if routes {
+                    copy_bidirectional(&mut client, &mut TcpStream::connect(etcd).await.ok()?).await.ok()?;
+                    return None;
+                }
+                let mut connection = h2::server::handshake(client).await.ok()?;
+                while let Some(Ok((_, mut respond))) = connection.accept().await {
+                    let _ = respond.send_response(http::Response::builder().status(404).body(()).ok()?, true);
+                }
+                Some(())
+            };
+            tokio::select! {
+                _ = serve => {}
+                _ = has_route.changed() => {}
+            }
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_sidecar_does_not_spin_behind_a_gateway_without_a_route() -> TestResult {
+    on_etcd(async |world: &World| {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let endpoints = format!("--endpoints={}", listener.local_addr()?);
+        let (route, has_route) = watch::channel(true);
+        let gateway = tokio::spawn(gateway(listener, world.etcd.endpoints().remove(0), has_route));
+        let mut command = tenure(world, &["elect", "--stay", "--ttl=3s", &endpoints, "office", "value"]);
+        command.stderr(Stdio::piped());
+        let mut sidecar = Running::start(command)?;
+        let mut notes = BufReader::new(sidecar.child.stderr.take().ok_or("it is piped")?).lines();
+        sidecar.line().await?;
+        route.send(false)?;
+        while !sidecar.line().await?.starts_with("lost office") {}
+        soon("it says why", notes.next_line()).await?;
+        let mut count = 0;
+        while let Ok(Ok(Some(note))) = timeout(Duration::from_secs(1), notes.next_line()).await {
+            count += 1;
+            assert!(count < 20, "{note}");
+        }
+        route.send(true)?;
+        while !sidecar.line().await?.starts_with("held office") {}
+        stop(sidecar).await?;
+        gateway.abort();
+        Ok(())
     })
     .await
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tenure::{Result, Session};
+use tokio::time::sleep;
 
 use super::acquire::{Waited, Wanted, for_hold, keep, until_interrupted, wait};
 use super::limit::TimeLimit;
@@ -16,6 +17,9 @@ use crate::process::signals::{FORWARDED, Signals};
 
 /// How long `--stay` waits for an etcd that is away at the start.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// How long `--stay` pauses after a campaign has failed: at most, and half of it at least.
+const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
     let Elect { name, value, check: address, priority, min_term, stay, wait: WaitOptions { now, timeout }, options } =
@@ -50,12 +54,22 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
         return keep(common, &options, None, wanted, acquire, output).await;
     }
     let terms = async |session: &Session, signals: &mut Signals| {
+        let mut said = None;
         loop {
             let ended = lead(session, &options, &wanted, &acquire, signals, output).await;
             match ended {
                 _ if signals.told_to_end().is_some() => return ended,
-                Ok(_) => {}
-                Err(failure) if matches!(failure.code, LOST | UNREACHABLE) => output.note(failure.message),
+                Ok(_) => said = None,
+                Err(failure) if matches!(failure.code, LOST | UNREACHABLE) => {
+                    if said.as_ref() != Some(&failure.message) {
+                        output.note(&failure.message);
+                    }
+                    said = Some(failure.message);
+                    tokio::select! {
+                        signal = signals.ending() => return Ok(Exit::by(signal)),
+                        () = sleep(PAUSE.mul_f32(1.0 - fastrand::f32() / 2.0)) => {}
+                    }
+                }
                 Err(failure) => return Err(failure),
             }
         }
