@@ -11,7 +11,7 @@ use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, Parser, Subcommand};
 
 use crate::etcdctl::Variables;
-use crate::options::{HoldOptions, Scope, WaitOptions, duration, listen_address, namespace};
+use crate::options::{HoldOptions, Scope, WaitOptions, duration, listen_address, long_duration, namespace};
 
 /// What `--help` prints after the options.
 const REFERENCE: &str = include_str!("help/reference.txt");
@@ -223,6 +223,17 @@ pub(crate) enum Action {
     },
 }
 
+impl Action {
+    pub(crate) fn is_quiet(&self) -> bool {
+        match self {
+            Self::Lock(Lock { options, .. })
+            | Self::Elect(Elect { options, .. })
+            | Self::Once(Once { options, .. }) => options.quiet,
+            _ => false,
+        }
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
     /// The address and port to listen on.
@@ -243,7 +254,7 @@ pub(crate) struct Top {
 
 #[derive(Debug, Args)]
 pub(crate) struct Revoke {
-    /// The name of the lock or election.
+    /// The name of the lock, election or pool of numbers.
     pub(crate) name: String,
     /// The reason, which the holders see.
     #[arg(long, default_value = "by `tenure revoke`")]
@@ -353,7 +364,7 @@ pub(crate) struct Once {
     #[arg(long)]
     pub(crate) at_most_once: bool,
     /// Remember for this long that the slot has run. With --every: beyond its period, and 1h by default.
-    #[arg(long, value_name = "DURATION", default_value = "7d", default_value_if("every", IsPresent, None), value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", default_value_if("every", IsPresent, None), value_parser = long_duration)]
     pub(crate) keep: Option<Duration>,
     #[command(flatten)]
     pub(crate) wait: WaitOptions,

@@ -65,8 +65,10 @@ fn run(common: &mut Common, action: Action, matches: &ArgMatches, output: Output
     if !matches!(action, Action::Completions { .. } | Action::Man { .. }) {
         common.endpoints = (&common.endpoints).into_endpoints();
         common.etcdctl = etcdctl::Variables::read(matches)?;
-        for message in etcdctl::ignored(&Arguments::command()) {
-            output.note(message);
+        if !action.is_quiet() {
+            for message in etcdctl::ignored(&Arguments::command()) {
+                output.note(message);
+            }
         }
         // Asks for the password before signals are handled, so that Ctrl-C still works.
         connect::find_password(common)?;

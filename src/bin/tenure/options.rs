@@ -47,7 +47,7 @@ pub(crate) struct HoldOptions {
     /// outlive CMD are killed, after 30s, and none after a signal to `tenure`.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
-    /// Print nothing about a long wait or a skipped slot. For cron, which mails all output.
+    /// Print nothing about a long wait, a skipped slot or an ignored variable. For cron, which mails all output.
     #[arg(long)]
     pub(crate) quiet: bool,
     /// The command to run while the lock is held.
@@ -83,6 +83,12 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         return Err("`M` can mean minutes or months: write `m` for minutes, or `d` for days".to_owned());
     }
     humantime::parse_duration(&text.to_lowercase()).map_err(|error| error.to_string())
+}
+
+/// Reads how long something is kept. There `M` means months, unless other capitals suggest that it stands for `m`.
+pub(crate) fn long_duration(text: &str) -> Result<Duration, String> {
+    let is_exact = text.chars().all(|letter| letter == 'M' || !letter.is_uppercase());
+    humantime::parse_duration(text).ok().filter(|_| is_exact).map_or_else(|| duration(text), Ok)
 }
 
 /// Reads an address to listen on. Of the addresses of a name, it prefers IPv4, which every client of `localhost` tries.
