@@ -2,10 +2,11 @@
 //!
 //! 1. The record is read under the lock, and written in a transaction that etcd applies only while the lock is held. So
 //!    nobody who has lost the lock can record a run, and nobody who holds it can miss one.
-//! 2. Records go by themselves: `records.rs` says how.
+//! 2. Records go by themselves: `records.rs` and `expiry.rs` say how.
 //! 3. The status of a job is for people. Without it, no slot runs twice while its record is kept.
 
 mod date;
+mod expiry;
 mod publish;
 mod records;
 mod schedule;
@@ -18,8 +19,8 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::time::{Duration, SystemTime};
 
+use self::records::JobRecords;
 pub(crate) use self::records::read_status;
-use self::records::{JobRecords, has_expired};
 pub use self::schedule::{Schedule, ScheduledSlot};
 pub use self::slot::Slot;
 use self::slot::{Counts, until_answered};
@@ -77,6 +78,7 @@ pub struct Once {
     mutex: Mutex,
     /// `None` for the default, which is another one in a schedule.
     keep: Option<Duration>,
+    keep_success: Duration,
     grace: Duration,
     counts: Counts,
     clock: fn() -> SystemTime,
@@ -88,6 +90,7 @@ impl Session {
         Once {
             mutex: self.mutex(name),
             keep: None,
+            keep_success: Duration::ZERO,
             grace: Duration::ZERO,
             counts: Counts::FromSuccess,
             clock: wall_time,
@@ -106,12 +109,21 @@ impl Once {
     /// Remembers each slot for this long: 7 days by default. A slot that is asked for again later than that runs again.
     /// In a [schedule](Self::every), this time begins when the next slot is due, and the default is one hour.
     ///
-    /// A slot costs etcd one small key and one lease for this time. The replicas' clocks decide when it is over.
+    /// A slot costs etcd one small key and one lease for this time. etcd ends that lease. After a restart of etcd,
+    /// [clocks help](crate::guide::jobs#how-long-a-slot-is-remembered), and in doubt a slot is remembered for longer.
     ///
     /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due. Its
     /// default is 7 days in a schedule, too.
     pub fn keep(mut self, keep: Duration) -> Self {
         self.keep = Some(keep);
+        self
+    }
+
+    /// Leaves the time of the last success in etcd for this long, also after the status has expired. Only for the command:
+    /// this is no part of the interface.
+    #[doc(hidden)]
+    pub fn keep_success(mut self, keep: Duration) -> Self {
+        self.keep_success = keep;
         self
     }
 
@@ -231,7 +243,7 @@ impl Once {
             Vec::new()
         };
         records.change_status(forget).await?;
-        Ok(record.is_some_and(|record| !has_expired(&record, records.now())))
+        Ok(record.is_some())
     }
 
     /// Locks the job unless the slot has run.
@@ -239,12 +251,12 @@ impl Once {
         let records = self.records()?;
         records.done_key(slot)?;
         // This saves the wait for the lock. Without an answer, the lock waits for etcd.
-        if matches!(has_run(&records, slot).await, Ok(true)) {
+        if matches!(records.has_run(slot).await, Ok(true)) {
             return Ok(None);
         }
         loop {
             let guard = self.mutex.lock().await?;
-            match guard.run(until_answered(guard.session().core(), || has_run(&records, slot))).await {
+            match guard.run(until_answered(guard.session().core(), || records.has_run(slot))).await {
                 Ok(Ok(true)) => return Ok(None),
                 Ok(Ok(false)) => return self.open(guard, slot, self.keep.unwrap_or(KEEP), None).await.map(Some),
                 Ok(Err(error)) => return Err(error),
@@ -272,18 +284,9 @@ impl Once {
             name: self.mutex.queue.name()?,
             clock: self.clock,
             keep_status: self.keep.unwrap_or(KEEP),
+            keep_success: self.keep_success,
         })
     }
-}
-
-/// Returns whether `slot` has a record that still counts. Discards one that has expired, or its lease would stay.
-async fn has_run(records: &JobRecords, slot: &str) -> Result<bool> {
-    let Some(record) = records.record(slot).await? else { return Ok(false) };
-    if !has_expired(&record, records.now()) {
-        return Ok(true);
-    }
-    records.discard(&record).await?;
-    Ok(false)
 }
 
 /// Returns whether `T` is a `Result`. Generic code can tell that only by the name, which is good enough for a warning.

@@ -3,6 +3,10 @@
 //! 1. A change is a compare-and-swap, so replicas that do not hold the job's lock can make one, too.
 //! 2. The job never depends on a change: it waits a second at most, and goes on after any error.
 //! 3. A task makes the change. So a caller that is dropped leaves no lease without a key.
+//! 4. A new try is the occasion to sweep the job's records, within that second if possible: a short job ends its process.
+
+use std::mem::take;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -10,8 +14,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::date::Date;
-use super::records::{JobRecords, status_key, status_of, stored_status};
-use super::status::{JobStatus, Lapse};
+use super::records::{JobRecords, status_key, stored_status};
+use super::status::{JobStatus, JobTry, Lapse};
 use crate::error::{Error, Result};
 use crate::lock::queue_handle::ANSWER;
 use crate::owner::lease_of;
@@ -19,7 +23,7 @@ use crate::session::lease::random_id;
 use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
 
 /// A new lease of the status lives longer than it has to, by one part in so many. Until that part has passed, changes
-/// keep the lease. Each new lease is also the occasion to sweep the job's records.
+/// keep the lease. The job's records are swept as often.
 const SPARE: u32 = 8;
 
 /// A change of a status at a time. It may be called several times.
@@ -41,16 +45,16 @@ impl JobRecords {
             now: self.now(),
             lapses: Vec::new(),
             unused: Vec::new(),
-            is_renewed: false,
+            is_sweep_due: false,
         };
         self.core.spawn(async move {
             let swapped = timeout(swap.records.core.call_limit, swap.run(&change)).await.unwrap_or(Err(Error::Unknown));
             swap.log(&swapped);
             swap.revoke_unused().await;
-            let _ = tell.send(swapped);
-            if swap.is_renewed {
+            if swapped.is_ok() && swap.is_sweep_due {
                 swap.sweep().await;
             }
+            let _ = tell.send(swapped);
         });
         told.map(|swapped| swapped.unwrap_or(Err(Error::Closed)))
     }
@@ -64,34 +68,45 @@ struct StatusSwap {
     lapses: Vec<Lapse>,
     /// Leases that surely have no key.
     unused: Vec<i64>,
-    /// The status has got a new lease.
-    is_renewed: bool,
+    is_sweep_due: bool,
 }
 
 impl StatusSwap {
     async fn run(&mut self, change: &dyn StatusChange) -> Result<()> {
         loop {
             let stored = stored_status(&self.records.core, &self.records.name).await?;
-            let before = status_of(stored.as_ref(), self.now.into()).unwrap_or(JobStatus::EMPTY);
+            let before = stored.as_ref().and_then(|stored| JobStatus::parse(stored.value()));
+            let before = before.map_or(JobStatus::EMPTY, |status| status.at(self.now));
             let mut status = before.clone();
             self.lapses = change(&mut status, self.now);
-            if status == before || self.replace(stored.as_ref(), status).await? {
+            // The first try of a job has nothing to sweep, or no witness.
+            self.is_sweep_due = stored.is_some() && self.begins_sweep(&before, &status);
+            if status == before || self.replace(stored.as_ref(), &before, status).await? {
                 return Ok(());
             }
             self.lapses.clear();
         }
     }
 
+    /// Returns whether a change adds a try long after the last sweep. Or long before it, by a clock that was wrong.
+    fn begins_sweep(&self, before: &JobStatus, after: &JobStatus) -> bool {
+        let token = |status: &JobStatus| status.last_try().map(JobTry::token);
+        let is_near = |swept: Date| self.now.since(swept).max(swept.since(self.now)) < self.records.keep_status / SPARE;
+        token(before) != token(after) && !before.swept.is_some_and(is_near)
+    }
+
     /// Writes `status`, and returns false if the key is not as it was `stored` any more.
-    async fn replace(&mut self, stored: Option<&KeyValue>, mut status: JobStatus) -> Result<bool> {
+    async fn replace(&mut self, stored: Option<&KeyValue>, before: &JobStatus, mut status: JobStatus) -> Result<bool> {
         let needed = status.next().map_or(self.now, Date::from).max(self.now).plus(self.records.keep_status);
         let old_lease = stored.map(lease_of);
-        let kept_lease = old_lease.filter(|_| status.expires >= needed);
+        let least_ttl = |status: &JobStatus| status.succeeded().map_or(Duration::ZERO, |_| self.records.keep_success);
+        let kept_lease = old_lease.filter(|_| status.expires >= needed && least_ttl(before) == least_ttl(&status));
         let lease = kept_lease.unwrap_or_else(random_id);
         if kept_lease.is_none() {
             status.expires = needed.plus(needed.since(self.now) / SPARE);
+            let ttl = status.expires.since(self.now).max(least_ttl(&status));
             self.unused.push(lease);
-            self.records.grant(lease, status.expires.since(self.now)).await?;
+            self.records.grant(lease, ttl).await?;
             self.unused.pop();
         }
         let key = status_key(&self.records.name);
@@ -102,10 +117,7 @@ impl StatusSwap {
         let is_written = written.map(|reply| reply.succeeded());
         match is_written {
             _ if kept_lease.is_some() => {}
-            Ok(true) => {
-                self.unused.extend(old_lease);
-                self.is_renewed = true;
-            }
+            Ok(true) => self.unused.extend(old_lease),
             Err(Error::Unknown) => {}
             Ok(false) | Err(_) => self.unused.push(lease),
         }
@@ -132,17 +144,26 @@ impl StatusSwap {
         }
     }
 
-    async fn revoke_unused(&self) {
-        for lease in &self.unused {
-            self.records.revoke(*lease).await;
+    async fn revoke_unused(&mut self) {
+        for lease in take(&mut self.unused) {
+            self.records.revoke(lease).await;
         }
     }
 
-    /// After an error, the next sweep finds what is left.
-    async fn sweep(&self) {
+    /// If the sweep does not come to its end, the next try sweeps again.
+    async fn sweep(&mut self) {
         tokio::select! {
-            () = self.records.core.closing() => {}
-            _ = self.records.sweep(self.now) => {}
+            () = self.records.core.closing() => return,
+            swept = self.records.sweep() => if swept.is_err() {
+                return;
+            },
         }
+        let note = |status: &mut JobStatus, now| {
+            // A status that is gone stays so.
+            status.swept = status.last_try().map(|_| now);
+            Vec::new()
+        };
+        let _ = timeout(self.records.core.call_limit, self.run(&note)).await;
+        self.revoke_unused().await;
     }
 }

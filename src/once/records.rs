@@ -1,16 +1,16 @@
 //! The keys of a job beside its queue: a record for each slot that has run, one for each try, and the status.
 //!
 //! 1. Each key is on a lease of its own, which nobody renews.
-//! 2. etcd renews every lease when it restarts or elects a leader. So each value says when it expires, and counts only
-//!    until then. A record of an older replica does not say that, and counts as long as it exists.
+//! 2. A record counts as long as it exists. If etcd has extended its lease, a sweep deletes it: `expiry.rs` says when.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use serde::{Deserialize, Serialize};
+use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use super::date::Date;
+use super::expiry::{Lifetime, ReadAt, RecordValue, expired};
 use super::status::JobStatus;
 use crate::client::requests::Requests;
 use crate::error::{CallError, Error, Result, is_granted_before};
@@ -18,7 +18,9 @@ use crate::name::{Name, is_child};
 use crate::owner::lease_of;
 use crate::session::builder::MAX_TTL;
 use crate::session::core::Core;
-use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, LeaseGrantOptions, Txn, TxnOp};
+use etcd_client::{
+    Compare, CompareOp, GetOptions, GetResponse, KeyValue, LeaseGrantOptions, PutOptions, ResponseHeader, Txn, TxnOp,
+};
 
 /// Where the records of slots lie, those of tries, and the status.
 const DONE: &str = "once";
@@ -28,21 +30,8 @@ const STATUS: &str = "job";
 /// How many records the sweep reads at once.
 const PAGE: i64 = 1_000;
 
-/// The value of a record.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct RecordValue {
-    pub(super) identity: String,
-    pub(super) token: i64,
-    /// A Unix time.
-    pub(super) at: u64,
-    pub(super) expires: Option<Date>,
-}
-
-impl RecordValue {
-    pub(super) fn of(record: &KeyValue) -> Option<Self> {
-        serde_json::from_slice(record.value()).ok()
-    }
-}
+/// How many records the sweep deletes at once.
+const AT_ONCE: usize = 32;
 
 /// Reads and deletes the keys of one job.
 #[derive(Clone)]
@@ -52,6 +41,8 @@ pub(super) struct JobRecords {
     pub(super) clock: fn() -> SystemTime,
     /// How long the status stays after the last try, or after the next slot is due.
     pub(super) keep_status: Duration,
+    /// How long at least the key of the status stays if it tells of a success, also after the status has expired.
+    pub(super) keep_success: Duration,
 }
 
 impl JobRecords {
@@ -78,9 +69,39 @@ impl JobRecords {
         Ok(format!("{}{slot}", self.name.beside(room)))
     }
 
-    /// Returns the record of `slot`, also if it has expired.
+    /// Returns the record of `slot`.
     pub(super) async fn record(&self, slot: &str) -> Result<Option<KeyValue>> {
         Ok(get(&self.core, self.done_key(slot)?.as_bytes(), GetOptions::new()).await?.pop())
+    }
+
+    /// Returns whether `slot` has a record. Deletes one that has expired.
+    pub(super) async fn has_run(&self, slot: &str) -> Result<bool> {
+        let mut reply = read(&self.core, self.done_key(slot)?.as_bytes(), GetOptions::new()).await?;
+        let at = self.read_at(&reply);
+        let Some(record) = reply.take_kvs().pop() else { return Ok(false) };
+        let Some(lifetime) = Lifetime::of(&record, at) else { return Ok(true) };
+        if lifetime.seems_over(at.now) && self.sweep().await?.iter().any(|gone| gone.key() == record.key()) {
+            return Ok(false);
+        }
+        if let Some(thirds) = lifetime.thirds(at.now) {
+            self.witness(format!("{}asked-{thirds}", self.tries_prefix(slot)?), lease_of(&record)).await;
+        }
+        Ok(true)
+    }
+
+    /// Writes the date beside a record and on its lease, unless `key` exists. A job with only one slot has no other witness.
+    async fn witness(&self, key: String, lease: i64) {
+        let identity = self.core.identity.to_string();
+        let value = RecordValue { identity, at: self.now().unix_time(), ..RecordValue::default() };
+        let value = serde_json::to_string(&value).expect("it is plain data");
+        let is_new = Compare::version(&*key, CompareOp::Equal, 0);
+        let put = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
+        // Without it, the record only stays longer.
+        let _ = self.core.write_once(&Txn::new().when([is_new]).and_then([put])).await;
+    }
+
+    fn read_at(&self, reply: &GetResponse) -> ReadAt {
+        ReadAt { now: self.now(), term: reply.header().map_or(0, ResponseHeader::raft_term) }
     }
 
     /// Returns the newest slot with a record that is due from `from` to before `before`, and that record.
@@ -90,7 +111,7 @@ impl JobRecords {
         let second = |date: Date| format!("{prefix}{}", &date.to_string()[.."2026-11-27T03:00:00".len()]);
         let found =
             get(&self.core, second(from).as_bytes(), GetOptions::new().with_range(second(before) + "~")).await?;
-        let dated = found.into_iter().filter(|record| !has_expired(record, self.now())).filter_map(|record| {
+        let dated = found.into_iter().filter_map(|record| {
             let due = Date::of_slot(record.key_str().ok()?.strip_prefix(&prefix)?)?;
             (from..before).contains(&due).then_some((due, record))
         });
@@ -101,61 +122,68 @@ impl JobRecords {
     pub(super) async fn tries(&self, slot: &str) -> Result<Vec<KeyValue>> {
         let prefix = self.tries_prefix(slot)?;
         let mut tries = get(&self.core, prefix.as_bytes(), GetOptions::new().with_prefix()).await?;
-        tries.retain(|record| is_child(&prefix, record.key()) && !has_expired(record, self.now()));
+        tries.retain(|record| is_child(&prefix, record.key()));
         Ok(tries)
     }
 
-    /// Deletes a record unless it was written again, and revokes its lease.
+    /// Revokes the lease of a record, and deletes the record unless it was written again. In this order, a process that
+    /// ends in between leaves no lease behind.
     pub(super) async fn discard(&self, record: &KeyValue) -> Result<()> {
+        self.revoke(lease_of(record)).await;
         let unchanged = Compare::mod_revision(record.key(), CompareOp::Equal, record.mod_revision());
         self.core.write_once(&Txn::new().when([unchanged]).and_then([TxnOp::delete(record.key(), None)])).await?;
-        self.revoke(lease_of(record)).await;
         Ok(())
     }
 
-    /// Discards the records that have expired by `now`.
-    pub(super) async fn sweep(&self, now: Date) -> Result<()> {
+    /// Discards the records that have expired, and returns them.
+    pub(super) async fn sweep(&self) -> Result<Vec<KeyValue>> {
+        let mut records = Vec::new();
+        let mut at = None;
         for room in [DONE, TRIES] {
             let prefix = self.name.beside(room);
             // The character after the slash.
             let end = format!("{}0", &prefix[..prefix.len() - 1]);
             let mut from = prefix.into_bytes();
             loop {
-                let page = get(&self.core, &from, GetOptions::new().with_range(&*end).with_limit(PAGE)).await?;
-                for record in page.iter().filter(|record| has_expired(record, now)) {
-                    self.discard(record).await?;
-                }
-                let Some(last) = page.get(PAGE as usize - 1) else { break };
+                let mut page = read(&self.core, &from, GetOptions::new().with_range(&*end).with_limit(PAGE)).await?;
+                at = Some(self.read_at(&page));
+                records.extend(page.take_kvs());
+                let Some(last) = records.last().filter(|_| page.more()) else { break };
                 from = [last.key(), &[0]].concat();
             }
         }
-        Ok(())
+        let expired = expired(records, at.expect("there was a reply"));
+        for some in expired.chunks(AT_ONCE) {
+            try_join_all(some.iter().map(|record| self.discard(record))).await?;
+        }
+        Ok(expired)
     }
 
-    pub(super) async fn grant(&self, lease: i64, keep: Duration) -> Result<()> {
+    /// Grants a lease, and returns the Raft term in which etcd has answered.
+    pub(super) async fn grant(&self, lease: i64, keep: Duration) -> Result<u64> {
         let core = &self.core;
         let seconds = keep.as_secs().saturating_add(u64::from(keep.subsec_nanos() > 0));
         let ttl = seconds.clamp(1, MAX_TTL).cast_signed();
         core.retry(|| async {
             // The id is of our own choice, so that a grant that was not heard of is not repeated.
             let options = LeaseGrantOptions::new().with_id(lease);
-            match core.call(core.client.lease_client().grant(ttl, Some(options))).await {
-                Ok(_) => Ok(()),
-                Err(CallError::Etcd(error)) if is_granted_before(&error) => Ok(()),
-                Err(error) => Err(error),
-            }
+            let leases = || core.client.lease_client();
+            let header = match core.call(leases().grant(ttl, Some(options))).await {
+                Ok(mut granted) => granted.take_header(),
+                Err(CallError::Etcd(error)) if is_granted_before(&error) => {
+                    core.call(leases().time_to_live(lease, None)).await?.take_header()
+                }
+                Err(error) => return Err(error),
+            };
+            Ok(header.as_ref().map_or(0, ResponseHeader::raft_term))
         })
         .await
     }
 
-    /// Revokes a lease that has no key any more. If this fails, the lease expires.
+    /// Revokes a lease. If this fails, the lease expires.
     pub(super) async fn revoke(&self, lease: i64) {
         let _ = timeout(self.core.call_limit, self.core.revoke(lease)).await;
     }
-}
-
-pub(super) fn has_expired(record: &KeyValue, now: Date) -> bool {
-    RecordValue::of(record).and_then(|value| value.expires).is_some_and(|expires| expires <= now)
 }
 
 pub(super) fn status_key(name: &Name) -> String {
@@ -169,16 +197,16 @@ pub(super) async fn stored_status(requests: &Requests, name: &Name) -> Result<Op
     Ok(get(requests, status_key(name).as_bytes(), GetOptions::new()).await?.pop())
 }
 
-/// Returns what a stored status says, unless it has expired.
-pub(super) fn status_of(stored: Option<&KeyValue>, now: SystemTime) -> Option<JobStatus> {
-    JobStatus::parse(stored?.value()).filter(|status| !status.has_expired(now))
-}
-
 pub(crate) async fn read_status(requests: &Requests, name: &Name, now: SystemTime) -> Result<Option<JobStatus>> {
-    Ok(status_of(stored_status(requests, name).await?.as_ref(), now))
+    let stored = stored_status(requests, name).await?;
+    Ok(stored.and_then(|stored| JobStatus::parse(stored.value())).filter(|status| !status.has_expired(now)))
 }
 
 async fn get(requests: &Requests, key: &[u8], options: GetOptions) -> Result<Vec<KeyValue>> {
+    Ok(read(requests, key, options).await?.take_kvs())
+}
+
+async fn read(requests: &Requests, key: &[u8], options: GetOptions) -> Result<GetResponse> {
     let options = &options;
-    Ok(requests.read(|mut kv| async move { kv.get(key, Some(options.clone())).await }).await?.take_kvs())
+    requests.read(|mut kv| async move { kv.get(key, Some(options.clone())).await }).await
 }

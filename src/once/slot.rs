@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::records::{JobRecords, RecordValue};
+use super::expiry::{Kept, RecordValue};
+use super::records::JobRecords;
 use super::status::JobTry;
 use super::times::Window;
 use crate::error::{Error, Result};
@@ -109,8 +110,9 @@ impl Slot {
         let written = self.guard.run(async {
             let mut keep = self.keep;
             loop {
-                self.records.grant(record.lease, keep).await?;
-                match self.put(key, record.lease, keep).await {
+                let term = self.records.grant(record.lease, keep).await?;
+                let kept = Kept { until: self.records.now().plus(keep), lease: record.lease, term };
+                match self.put(key, kept).await {
                     // The lease of the record has expired during an outage, or is too short for a slow etcd.
                     Err(error) if error.lacks_lease() => {
                         record.lease = random_id();
@@ -125,14 +127,14 @@ impl Slot {
         Ok(())
     }
 
-    async fn put(&self, key: &str, lease: i64, keep: Duration) -> Result<()> {
-        let now = self.records.now();
+    async fn put(&self, key: &str, kept: Kept) -> Result<()> {
+        let at = self.records.now().unix_time();
         let identity = self.guard.session().identity().to_owned();
-        let value = RecordValue { identity, token: self.token().0, at: now.unix_time(), expires: Some(now.plus(keep)) };
+        let value = RecordValue { identity, token: self.token().0, at, kept: Some(kept), expires: None };
         let value = serde_json::to_string(&value).expect("it is plain data");
         // Writing it twice is harmless.
         let put = || {
-            let put = TxnOp::put(key, &*value, Some(PutOptions::new().with_lease(lease)));
+            let put = TxnOp::put(key, &*value, Some(PutOptions::new().with_lease(kept.lease)));
             self.guard.txn(Txn::new().and_then([put]))
         };
         until_answered(self.guard.session().core(), put).await.map(|_| ())

@@ -26,6 +26,9 @@ pub struct JobStatus {
     given_up: Option<Date>,
     next: Option<Date>,
     pub(super) expires: Date,
+    /// When a sweep of the job's records has last come to its end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) swept: Option<Date>,
 }
 
 /// One try of a slot. See [`JobStatus::last_try`].
@@ -93,8 +96,20 @@ impl JobStatus {
         self.expires <= now.into()
     }
 
-    pub(super) const EMPTY: Self =
-        Self { done: None, succeeded: None, last_try: None, given_up: None, next: None, expires: Date::EARLIEST };
+    pub(super) const EMPTY: Self = Self {
+        done: None,
+        succeeded: None,
+        last_try: None,
+        given_up: None,
+        next: None,
+        expires: Date::EARLIEST,
+        swept: None,
+    };
+
+    /// Returns what still counts at `now`. The last success never expires: a job may run less often than its status lasts.
+    pub(super) fn at(self, now: Date) -> Self {
+        if self.has_expired(now.into()) { Self { succeeded: self.succeeded, ..Self::EMPTY } } else { self }
+    }
 
     /// The time of all slots before `window` is over.
     pub(super) fn reach(&mut self, window: Window, now: Date) -> Vec<Lapse> {

@@ -28,7 +28,7 @@ use crate::telemetry;
 /// It dereferences to [`Requests`]: `core.kv`, `core.client`, `core.call` and `core.read` are defined there.
 pub(crate) struct Core {
     pub(super) requests: Requests,
-    pub(super) identity: Box<str>,
+    pub(crate) identity: Box<str>,
     /// The value of the fence key: the identity of the session.
     pub(super) fence_value: Arc<str>,
     pub(super) namespace: Box<str>,

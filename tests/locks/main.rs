@@ -9,6 +9,7 @@ mod direct;
 mod etcdctl;
 mod exclusion;
 mod fencing;
+mod job_clocks;
 mod job_status;
 mod long_queues;
 mod many_names;

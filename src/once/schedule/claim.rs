@@ -9,7 +9,8 @@ use crate::guard::Guard;
 use crate::lock::queue_handle::ANSWER;
 use crate::once::Once;
 use crate::once::date::Date;
-use crate::once::records::{JobRecords, RecordValue, read_status};
+use crate::once::expiry::RecordValue;
+use crate::once::records::{JobRecords, read_status};
 use crate::once::slot::{Counts, Slot, until_answered};
 use crate::once::status::JobTry;
 use crate::once::times::Window;
@@ -50,7 +51,7 @@ pub(super) async fn has_run(job: &Once, window: Window) -> Result<bool> {
 
 /// Returns the try that has written a record. The record does not say when it began.
 fn try_of(due: Date, record: &RecordValue) -> JobTry {
-    let at = Date::EARLIEST.plus(Duration::from_secs(record.at));
+    let at = record.written();
     JobTry::new(&due.to_string(), &record.identity, FencingToken(record.token), at).ending(at, None)
 }
 

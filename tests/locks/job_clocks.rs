@@ -1,0 +1,128 @@
+//! Replicas of a job whose clocks are days apart, with and without restarts of etcd.
+
+use std::time::{Duration, SystemTime};
+
+use crate::common::{TestResult, until};
+use serde_json::{Value, json};
+use tenure::etcd_client::{GetOptions, PutOptions};
+use tenure::testing::FakeEtcd;
+use tenure::{Once, Viewer};
+use tokio::time::{Instant, sleep};
+
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// A job with the default `keep` of 7 days.
+struct Job {
+    etcd: FakeEtcd,
+    once: Once,
+    begun: Instant,
+}
+
+impl Job {
+    async fn new() -> TestResult<Self> {
+        let etcd = FakeEtcd::new();
+        etcd.latency(Duration::from_millis(1));
+        Ok(Self { once: etcd.session(10 * DAY).await?.once("job"), etcd, begun: Instant::now() })
+    }
+
+    /// Returns the date on a machine that is so many days ahead.
+    fn date(&self, ahead: i32) -> SystemTime {
+        SystemTime::UNIX_EPOCH + 20_000_u32.saturating_add_signed(ahead) * DAY + self.begun.elapsed()
+    }
+
+    /// Returns whether such a machine runs `slot`.
+    async fn runs(&self, ahead: i32, slot: &str) -> TestResult<bool> {
+        self.etcd.set_date(self.date(ahead));
+        Ok(self.once.run(slot, async || ()).await?.is_some())
+    }
+
+    async fn restart(&self) {
+        self.etcd.restart();
+        let answers = async || self.once.forget("no slot").await.is_ok();
+        until("etcd answers", answers).await;
+    }
+
+    async fn record(&self, slot: &str) -> TestResult<Option<Value>> {
+        let found = self.etcd.client().await?.get(format!("~session/once/job/{slot}"), None).await?;
+        Ok(found.kvs().first().map(|record| serde_json::from_slice(record.value())).transpose()?)
+    }
+}
+
+/// One machine has a wrong date. It runs some slots, and asks for those of the others, again and again.
+#[tokio::test(start_paused = true)]
+async fn one_wrong_clock_repeats_no_slot() -> TestResult {
+    for wrong in [-20_000, -8, 8, 20_000] {
+        // Without a restart, this holds for the whole time. With restarts, for a third of it.
+        for (restarts, rounds) in [(false, 14), (true, 5)] {
+            let job = Job::new().await?;
+            for round in 0..rounds {
+                for ahead in [0, wrong] {
+                    assert!(job.runs(ahead, &format!("{round} on {ahead}")).await?);
+                }
+                if restarts {
+                    job.restart().await;
+                }
+                for (ahead, writer) in [(wrong, 0), (wrong, wrong), (0, wrong), (0, 0)] {
+                    let slot = format!("0 on {writer}");
+                    assert!(!job.runs(ahead, &slot).await?, "{slot} by {ahead} in round {round}, restarts: {restarts}");
+                }
+                sleep(DAY / 2).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// No other slot confirms that its time has passed.
+#[tokio::test(start_paused = true)]
+async fn a_job_with_one_slot_runs_again_in_time_although_etcd_restarts_daily() -> TestResult {
+    let job = Job::new().await?;
+    let mut days = Vec::new();
+    for day in 0..22 {
+        if job.runs(0, "slot").await? {
+            days.push(day);
+        }
+        sleep(DAY + Duration::from_secs(1)).await;
+        job.restart().await;
+    }
+    assert_eq!(days, [0, 7, 14, 21]);
+    let beside = job.etcd.client().await?.get("~session/try/", Some(GetOptions::new().with_prefix())).await?;
+    assert_eq!(beside.count(), 0, "what has confirmed the time goes with the record");
+    Ok(())
+}
+
+/// Replicas of 0.1.2 write `expires`, and delete every record that has it by their own clock.
+#[tokio::test(start_paused = true)]
+async fn one_clock_ends_no_record_between_releases() -> TestResult {
+    let job = Job::new().await?;
+    let mut client = job.etcd.client().await?;
+    let lease = client.lease_grant(7 * 24 * 3_600, None).await?.id();
+    let expires = humantime::format_rfc3339(job.date(7)).to_string();
+    let value = json!({ "identity": "older", "token": 1, "at": 20_000 * DAY.as_secs(), "expires": expires });
+    client.put("~session/once/job/older", value.to_string(), Some(PutOptions::new().with_lease(lease))).await?;
+    assert!(job.runs(0, "newer").await?);
+    assert!(job.record("newer").await?.is_some_and(|record| record.get("expires").is_none()));
+    assert!(!job.runs(8, "older").await?);
+
+    for _ in 0..8 {
+        sleep(DAY).await;
+        job.restart().await;
+    }
+    assert!(job.runs(0, "later").await? && job.runs(0, "older").await?);
+    Ok(())
+}
+
+/// Otherwise its alert would fire while a monthly job runs.
+#[tokio::test(start_paused = true)]
+async fn the_last_success_outlasts_the_status() -> TestResult {
+    let job = Job::new().await?;
+    let job = Job { once: job.once.keep_success(400 * DAY), ..job };
+    assert!(job.runs(0, "january").await?);
+    let viewer = Viewer::new(job.etcd.client().await?);
+    let succeeded = viewer.job("job").await?.and_then(|status| status.succeeded()).ok_or("it has succeeded")?;
+    sleep(31 * DAY).await;
+    assert_eq!(viewer.job("job").await?, None);
+    job.once.claim("february").await?.ok_or("it has run")?.fail("the disk is full").await;
+    assert_eq!(viewer.job("job").await?.and_then(|status| status.succeeded()), Some(succeeded));
+    Ok(())
+}
