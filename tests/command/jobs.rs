@@ -7,7 +7,9 @@ use super::cli::{Running, code, json_of, output, tenure};
 use super::fleet::{first_note, forget_all};
 use super::shown::{is_served, rows, serve};
 use crate::common::{TestResult, World, equals, get, on_etcd, until};
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
+use tenure::etcd_client::PutOptions;
 use tokio_util::sync::CancellationToken;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -112,6 +114,82 @@ async fn slots_that_pass_while_a_command_hangs_are_printed() -> TestResult {
         assert!(said.contains("slots of a job were missed") && said.contains(", from 2"), "{said}");
         running.signal("-TERM").await?;
         running.ends_with(143).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+/// The records stand for those that restarts of etcd have kept alive.
+#[tokio::test]
+async fn short_runs_delete_all_records_that_are_overdue() -> TestResult {
+    on_etcd(async |world: &World| {
+        let overdue = async |slot| {
+            let lease = world.client().lease_grant(3_600, None).await?.id();
+            let value = r#"{"identity":"older","token":1,"at":1,"expires":"2021-01-01T00:00:00Z"}"#;
+            let options = PutOptions::new().with_lease(lease);
+            world.client().put(format!("~session/once/report/old-{slot}"), value, Some(options)).await
+        };
+        try_join_all((0..100).map(overdue)).await?;
+        let mut runs = 0;
+        equals("overdue records", 0, async || {
+            runs += 1;
+            code(world, &["once", "report", &runs.to_string(), "--", "true"]).await.expect("it runs");
+            world.keys("~session/once/report/old-").await.len()
+        })
+        .await;
+        forget_all(world).await
+    })
+    .await
+}
+
+/// The alert for a job in a crontab is on the age of this metric.
+#[tokio::test]
+async fn the_last_success_stays_a_metric_for_more_than_a_year() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_server, address) = serve(world, &[]).await?;
+        assert_eq!(code(world, &["once", "--keep=1s", "report", "2026", "--", "true"]).await?.0, Some(0));
+        until("the status has expired", async || rows(world, &["ls"]).await.is_empty()).await;
+        let status = world.client().get("~session/job/report", None).await?.take_kvs().pop().ok_or("no status")?;
+        assert!(world.client().lease_time_to_live(status.lease(), None).await?.ttl() > 366 * 24 * 3_600);
+        is_served(&address, "/metrics", "tenure_cluster_names 0").await;
+        assert!(get(&address, "/metrics").await?.contains("success_timestamp_seconds{name=\"report\"} 1"));
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn idle_jobs_take_no_series_from_locks() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let status = json!({ "succeeded": "2021-01-01T00:00:00Z", "expires": "9999-01-01T00:00:00Z" }).to_string();
+        let options = PutOptions::new().with_lease(session.lease_id());
+        let idle =
+            async |job| world.client().put(format!("~session/job/idle-{job}"), &*status, Some(options.clone())).await;
+        try_join_all((0..100).map(idle)).await?;
+        let _guard = session.mutex("name").lock().await?;
+        let (_server, address) = serve(world, &[]).await?;
+        is_served(&address, "/metrics", "tenure_cluster_names 101").await;
+        let page = get(&address, "/metrics").await?;
+        let holders: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("tenure_cluster_holders")).collect();
+        assert_eq!(holders, ["{name=\"name\"} 1.0"]);
+        assert_eq!(page.matches("success_timestamp_seconds{name=").count(), 100);
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+/// Such lines stand in crontabs, and cron mails all output.
+#[tokio::test]
+async fn a_quiet_job_keeps_its_slot_for_a_month_and_prints_nothing() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut once = tenure(world, &["once", "--quiet", "--keep=1M", "report", "monday", "--", "true"]);
+        once.env("ETCDCTL_CA_FILE", "ca.pem");
+        let ended = output(once).await?;
+        assert_eq!((ended.status.code(), &*String::from_utf8(ended.stderr)?), (Some(0), ""));
+        let record =
+            world.client().get("~session/once/report/monday", None).await?.take_kvs().pop().ok_or("no record")?;
+        assert_eq!(world.client().lease_time_to_live(record.lease(), None).await?.granted_ttl() / (24 * 3_600), 30);
         forget_all(world).await
     })
     .await

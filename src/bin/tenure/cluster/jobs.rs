@@ -54,19 +54,28 @@ impl Jobs {
         kv.key_str().ok()?.strip_prefix(&Self::room(&self.namespace)).filter(|name| name.starts_with(&self.prefix))
     }
 
-    /// Sets the time, and forgets the statuses that have expired.
+    /// Sets the time.
     pub(crate) fn tick(&mut self, now: SystemTime) {
         self.now = Some(now);
-        self.statuses.retain(|_, status| !status.has_expired(now));
+    }
+
+    fn has_expired(&self, status: &JobStatus) -> bool {
+        self.now.is_some_and(|now| status.has_expired(now))
+    }
+
+    /// Returns the jobs whose status has expired, with the Unix time of their last success. They are not listed any more.
+    pub(crate) fn former(&self) -> impl Iterator<Item = (u64, &str)> {
+        let expired = self.statuses.iter().filter(|(_, status)| self.has_expired(status));
+        expired.filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.statuses.keys().map(String::as_str)
+        self.statuses.iter().filter(|(_, status)| !self.has_expired(status)).map(|(name, _)| name.as_str())
     }
 
     /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
     pub(crate) fn get(&self, name: &str, queue: &[Place], revision: i64) -> Option<JobReport> {
-        let status = self.statuses.get(name)?;
+        let status = self.statuses.get(name).filter(|status| !self.has_expired(status))?;
         let is_held = |last: &JobTry| {
             i64::from(last.token()) > revision || queue.iter().any(|place| place.waiter.token() == last.token())
         };
@@ -131,7 +140,7 @@ pub(crate) struct JobReport {
     last_try: Option<TryReport>,
     /// Nobody runs it or waits for it.
     #[serde(skip)]
-    is_idle: bool,
+    pub(crate) is_idle: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]

@@ -27,6 +27,9 @@ const LONG: Duration = Duration::from_secs(5);
 /// How long this may take to find words when the limit has passed.
 const LATER: Duration = Duration::from_millis(200);
 
+/// How long etcd remembers the last success of a job. An alert on its age then works for a yearly job, too.
+const LAST_SUCCESS: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
     let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
@@ -73,7 +76,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
     }
     let job = |session: &Session| {
-        let job = session.once(&name);
+        let job = session.once(&name).keep_success(LAST_SUCCESS);
         let job = if let Some(memory) = memory { job.keep(memory) } else { job };
         if at_most_once { job.at_most_once() } else { job }
     };

@@ -1,7 +1,7 @@
 //! The cluster's locks as Prometheus metrics: by name where there are few names, by the first part of the name where
-//! there are many.
+//! there are many. The metrics of queues and those of jobs count their names apart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 
 use prometheus_client::encoding::text::encode;
@@ -14,7 +14,7 @@ use super::summary::{Row, Shown};
 use crate::cluster::jobs::{JobReport, JobState};
 use crate::printable::printable;
 
-/// The most series that one metric has. Names or prefixes beyond that are added up under `other`.
+/// The most series that one metric has for the names that are listed. Names or prefixes beyond that are added up under `other`.
 const SERIES: usize = 100;
 
 /// Hand-offs per second are the mean of so many points of five seconds.
@@ -32,7 +32,6 @@ struct Sum {
     hold_age: f64,
     oldest_wait: f64,
     handoffs: f64,
-    jobs: Option<JobSum>,
 }
 
 /// The jobs that share a series.
@@ -67,9 +66,6 @@ impl Sum {
         self.hold_age = self.hold_age.max(row.held.map_or(0.0, |held| age(held.since)));
         self.oldest_wait = self.oldest_wait.max(row.waiting_since.map_or(0.0, age));
         self.handoffs += last as f64 / 60.0;
-        if let Some(job) = &row.job {
-            self.jobs.get_or_insert(JobSum::EMPTY).add(job);
-        }
     }
 }
 
@@ -86,23 +82,43 @@ fn prefix_of(name: &str) -> &str {
     &name[..end]
 }
 
+/// Gives each row the label of its series.
+fn labelled<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> impl Iterator<Item = (Labels, &'a Row)> {
+    let by_name = rows.clone().count() <= SERIES;
+    let mut prefixes = BTreeSet::new();
+    rows.map(move |row| {
+        let prefix = prefix_of(&row.name);
+        if prefixes.len() < SERIES - 1 {
+            prefixes.insert(prefix);
+        }
+        let shared = if prefixes.contains(prefix) { prefix } else { "other" };
+        (vec![if by_name { ("name", label_of(&row.name)) } else { ("prefix", label_of(shared)) }], row)
+    })
+}
+
 /// In the text format of OpenMetrics.
 pub(super) fn render(shown: &Shown) -> String {
-    let mut sums: BTreeMap<(&'static str, String), Sum> = BTreeMap::new();
-    let by_name = shown.rows.len() <= SERIES;
-    for row in shown.rows.values() {
-        let label = if by_name { ("name", row.name.clone()) } else { ("prefix", prefix_of(&row.name).to_owned()) };
-        let has_place = by_name || sums.contains_key(&label) || sums.len() < SERIES - 1;
-        let label = if has_place { label } else { ("prefix", "other".to_owned()) };
-        sums.entry(label).or_default().add(row, shown);
+    let rows = shown.rows.values().map(|row| &**row);
+    let mut sums: BTreeMap<Labels, Sum> = BTreeMap::new();
+    for (labels, row) in labelled(rows.clone().filter(|row| !row.job.as_ref().is_some_and(|job| job.is_idle))) {
+        sums.entry(labels).or_default().add(row, shown);
+    }
+    let mut job_sums = BTreeMap::new();
+    for (labels, row) in labelled(rows.filter(|row| row.job.is_some())) {
+        if let Some(job) = &row.job {
+            job_sums.entry(labels).or_insert(JobSum::EMPTY).add(job);
+        }
+    }
+    for (succeeded, name) in &shown.former_jobs {
+        job_sums.insert(vec![("name", label_of(name))], JobSum { succeeded: *succeeded, ..JobSum::EMPTY });
     }
 
     let mut registry = Registry::with_prefix("tenure_cluster");
     let mut gauge = |name: &str, help: &str, value: fn(&Sum) -> f64| {
         let gauges = Gauges::default();
         registry.register(name, help, gauges.clone());
-        for ((label, of), sum) in &sums {
-            gauges.get_or_create(&vec![(*label, label_of(of))]).set(value(sum));
+        for (labels, sum) in &sums {
+            gauges.get_or_create(labels).set(value(sum));
         }
     };
     gauge("holders", "Holders of locks, elections and permits", |sum| sum.holders as f64);
@@ -115,10 +131,8 @@ pub(super) fn render(shown: &Shown) -> String {
     let mut job_gauge = |name: &str, help: &str, value: fn(&JobSum) -> f64| {
         let gauges = Gauges::default();
         registry.register(name, help, gauges.clone());
-        for ((label, of), sum) in &sums {
-            if let Some(jobs) = &sum.jobs {
-                gauges.get_or_create(&vec![(*label, label_of(of))]).set(value(jobs));
-            }
+        for (labels, sum) in &job_sums {
+            gauges.get_or_create(labels).set(value(sum));
         }
     };
     job_gauge("job_last_success_timestamp_seconds", "When a job has last succeeded", |jobs| jobs.succeeded as f64);
@@ -146,7 +160,6 @@ pub(super) fn render(shown: &Shown) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use super::*;

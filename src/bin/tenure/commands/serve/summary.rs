@@ -35,6 +35,9 @@ const FEW: usize = 10;
 /// etcd rounds the remaining time of a lease down to whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
 
+/// Of how many jobs that have not run for long the last success is shown.
+const FORMER_JOBS: usize = 100;
+
 /// How many findings are shown at most.
 const FINDINGS: usize = 100;
 
@@ -92,6 +95,8 @@ pub(crate) struct Shown {
     /// By lease in hex: the seconds that remained when etcd last answered, and those for which it was granted.
     pub(crate) leases: BTreeMap<String, (u64, u64)>,
     pub(crate) findings: Vec<Finding>,
+    /// The last successes of jobs that have not run for long, with their names, the newest first.
+    pub(crate) former_jobs: Vec<(u64, String)>,
     /// Of all names, also of those that are gone.
     pub(crate) handoffs: u64,
 }
@@ -175,6 +180,8 @@ impl Summary {
             let (granted, remaining) = model.lease(lease)?;
             Some((format!("{lease:x}"), (remaining.as_secs(), granted.as_secs())))
         });
+        let mut former: Vec<_> = model.jobs.former().collect();
+        former.sort_by(|one, other| other.cmp(one));
         Shown {
             time: now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
             revision: model.revision,
@@ -183,6 +190,7 @@ impl Summary {
             histories: self.histories.clone(),
             leases: leases.collect(),
             findings,
+            former_jobs: former.into_iter().take(FORMER_JOBS).map(|(time, name)| (time, name.to_owned())).collect(),
             handoffs: model.handoffs,
         }
     }
