@@ -26,14 +26,14 @@ pub(super) struct RecordValue {
     /// A Unix time.
     pub(super) at: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) kept: Option<Kept>,
+    pub(super) kept: Option<Retention>,
     #[serde(skip_serializing)]
     pub(super) expires: Option<Date>,
 }
 
 /// How long a record is kept.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct Retention {
     pub(super) until: Date,
     pub(super) lease: i64,
     /// The Raft term in which the lease was granted.
@@ -72,8 +72,8 @@ impl Lifetime {
         let value = RecordValue::of(record)?;
         let written = value.written();
         match value.kept {
-            Some(Kept { lease, term, .. }) if lease == lease_of(record) && term == read.term => None,
-            Some(Kept { until, .. }) => Some(Self { written, until, third: Some(until.since(written) / 3) }),
+            Some(Retention { lease, term, .. }) if lease == lease_of(record) && term == read.term => None,
+            Some(Retention { until, .. }) => Some(Self { written, until, third: Some(until.since(written) / 3) }),
             None => Some(Self { written, until: value.expires?, third: None }),
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::expiry::{Kept, RecordValue};
+use super::expiry::{RecordValue, Retention};
 use super::records::JobRecords;
 use super::status::JobTry;
 use super::times::Window;
@@ -111,7 +111,7 @@ impl Slot {
             let mut keep = self.keep;
             loop {
                 let term = self.records.grant(record.lease, keep).await?;
-                let kept = Kept { until: self.records.now().plus(keep), lease: record.lease, term };
+                let kept = Retention { until: self.records.now().plus(keep), lease: record.lease, term };
                 match self.put(key, kept).await {
                     // The lease of the record has expired during an outage, or is too short for a slow etcd.
                     Err(error) if error.lacks_lease() => {
@@ -127,7 +127,7 @@ impl Slot {
         Ok(())
     }
 
-    async fn put(&self, key: &str, kept: Kept) -> Result<()> {
+    async fn put(&self, key: &str, kept: Retention) -> Result<()> {
         let at = self.records.now().unix_time();
         let identity = self.guard.session().identity().to_owned();
         let value = RecordValue { identity, token: self.token().0, at, kept: Some(kept), expires: None };
