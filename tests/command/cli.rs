@@ -349,7 +349,7 @@ async fn a_signal_after_the_end_of_the_command_does_not_change_its_exit_code() -
         world.etcd.pause(0)?;
         for ((command, expected), pid) in commands.iter_mut().zip(pids) {
             command.child.stdin.take().expect("it is piped").write_all(b"end\n").await?;
-            until("the command has ended", async || !crate::common::exists(&pid)).await;
+            until("the command has ended", async || !common::exists(&pid)).await;
             until("it ends", async || {
                 let _ = command.signal("-TERM").await;
                 command.child.try_wait().is_ok_and(|status| status.is_some())

@@ -179,7 +179,7 @@ async fn a_hold_that_had_ended_before_the_command_is_lost() -> TestResult {
         detour.link.set(Mode::Freeze);
         world.client().delete(world.keys("name/").await.remove(0), None).await?;
         running.child.stdin.take().ok_or("it is piped")?.write_all(b"end\n").await?;
-        until("the command has ended", async || !crate::common::exists(&process)).await;
+        until("the command has ended", async || !common::exists(&process)).await;
         detour.link.set(Mode::Pass);
         running.ends_with(125).await?;
         forget_all(world).await
