@@ -1,9 +1,12 @@
-//! A proxy that understands gRPC, as the sidecar of a service mesh does, and answers by itself when a test says so.
+//! A proxy that understands gRPC, as the sidecar of a service mesh does. When a test says so, it answers by itself, or plays a
+//! member that serves only some kinds of request.
 #![allow(dead_code, reason = "each of its users needs a part of it")]
 
+use std::future::ready;
 use std::io;
 use std::net::Ipv4Addr;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -11,12 +14,14 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
-use etcd_client::proto::PbRangeRequest;
-use futures_util::stream;
-use http_body_util::{BodyExt as _, Full};
+use bytes::Bytes;
+use etcd_client::proto::{PbMemberListResponse, PbRangeRequest, PbTxnOpRequest, PbTxnRequest};
+use futures_util::{FutureExt as _, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use prost::Message as _;
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status, body::Body};
@@ -26,6 +31,11 @@ use tower::ServiceExt as _;
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
+
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+
+/// gRPC puts five bytes before each message.
+const PREFIX: usize = 5;
 
 /// A session copies a read that has no answer after 300 ms, as happens on a busy machine. The first can arrive late, too.
 const COPY_AFTER: Duration = Duration::from_millis(200);
@@ -58,6 +68,47 @@ pub(crate) enum Fate {
     Delayed(oneshot::Receiver<oneshot::Sender<()>>),
 }
 
+/// The kinds of request that a member can fail apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requests {
+    Reads,
+    Writes,
+    Watches,
+    Renewals,
+    Grants,
+}
+
+pub(crate) const KINDS: [Requests; 5] =
+    [Requests::Reads, Requests::Writes, Requests::Watches, Requests::Renewals, Requests::Grants];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    /// Nothing passes in either direction, until the member is well again.
+    #[default]
+    Silence,
+    /// Requests and streams end with etcd's "request timed out".
+    TimedOut,
+}
+
+/// What fails on a member, and how.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sickness {
+    pub(crate) kinds: Vec<Requests>,
+    pub(crate) symptom: Symptom,
+}
+
+impl Sickness {
+    /// Returns the kinds whose bits are set in `set`, which is below 32.
+    pub(crate) fn of(set: u8, symptom: Symptom) -> Self {
+        let kinds = (0..).zip(KINDS).filter(|(bit, _)| set >> bit & 1 == 1).map(|(_, kind)| kind).collect();
+        Self { kinds, symptom }
+    }
+
+    fn shows(&self, kind: Requests, symptom: Symptom) -> bool {
+        self.kinds.contains(&kind) && self.symptom == symptom
+    }
+}
+
 /// Decides for the path of each request whether the proxy answers it.
 type Plan = Box<dyn FnMut(&str) -> Option<(Says, Fate)> + Send>;
 
@@ -72,13 +123,24 @@ struct Sidecar {
     plan: Mutex<Plan>,
     /// All reads, and when each arrived.
     reads: Mutex<Vec<(PbRangeRequest, Instant)>>,
+    sickness: watch::Sender<Sickness>,
+    /// The addresses that the member seems to advertise, if not its own.
+    advertised: Mutex<Vec<String>>,
+    has_advertised: AtomicBool,
 }
 
 impl Mesh {
     /// Starts a proxy that passes everything on to `member`.
     pub(crate) async fn start(member: &str) -> io::Result<Self> {
         let member = Channel::from_shared(format!("http://{member}")).map_err(io::Error::other)?.connect_lazy();
-        let sidecar = Arc::new(Sidecar { member, plan: Mutex::new(Box::new(|_| None)), reads: Mutex::default() });
+        let sidecar = Arc::new(Sidecar {
+            member,
+            plan: Mutex::new(Box::new(|_| None)),
+            reads: Mutex::default(),
+            sickness: watch::Sender::default(),
+            advertised: Mutex::default(),
+            has_advertised: AtomicBool::new(false),
+        });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let endpoint = listener.local_addr()?.to_string();
         let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
@@ -89,6 +151,22 @@ impl Mesh {
 
     pub(crate) fn follow(&self, plan: impl FnMut(&str) -> Option<(Says, Fate)> + Send + 'static) {
         *self.sidecar.plan.lock().expect("no plan panics") = Box::new(plan);
+    }
+
+    /// Lets some kinds of request fail from now on, also on the streams that are open.
+    pub(crate) fn suffer(&self, sickness: Sickness) {
+        self.sidecar.sickness.send_replace(sickness);
+    }
+
+    /// Lets an etcd of one member seem to advertise these endpoints.
+    pub(crate) fn advertise(&self, endpoints: &[String]) {
+        let urls = endpoints.iter().map(|endpoint| format!("http://{endpoint}")).collect();
+        *self.sidecar.advertised.lock().expect("nobody panics") = urls;
+    }
+
+    /// Returns whether somebody has asked for the members.
+    pub(crate) fn has_advertised(&self) -> bool {
+        self.sidecar.has_advertised.load(Ordering::SeqCst)
     }
 
     /// Returns the ranges of all reads so far, apart from copies and from those in transactions.
@@ -106,13 +184,14 @@ impl Mesh {
 }
 
 async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Response {
-    let request = if request.uri().path() == RANGE { note_read(&sidecar, request).await } else { request };
+    let (request, kind) = inspect(&sidecar, request).await;
     let planned = (sidecar.plan.lock().expect("no plan panics"))(request.uri().path());
     let member = sidecar.member.clone();
     let Some((says, fate)) = planned else {
-        return match member.oneshot(request.map(Body::new)).await {
-            Ok(response) => response.map(axum::body::Body::new),
-            Err(_) => ENVOY.response(),
+        return match kind {
+            Some(kind) => forward_unless_sick(&sidecar, kind, request).await,
+            None if request.uri().path() == MEMBER_LIST => list_members(&sidecar, request).await,
+            None => forward(&sidecar, request).await,
         };
     };
     match fate {
@@ -130,14 +209,95 @@ async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Respons
     says.response()
 }
 
-async fn note_read(sidecar: &Sidecar, request: Request) -> Request {
+/// Returns the kind of a request, and notes it if it is a range.
+async fn inspect(sidecar: &Sidecar, request: Request) -> (Request, Option<Requests>) {
+    let kind = match request.uri().path().rsplit('/').next() {
+        Some("Put" | "DeleteRange" | "LeaseRevoke") => Requests::Writes,
+        Some("Watch") => Requests::Watches,
+        Some("LeaseKeepAlive") => Requests::Renewals,
+        Some("LeaseGrant") => Requests::Grants,
+        Some("Range" | "Txn") => Requests::Reads,
+        _ => return (request, None),
+    };
+    if kind != Requests::Reads {
+        return (request, Some(kind));
+    }
     let (head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-    // gRPC puts five bytes before each message.
-    if let Some(Ok(read)) = body.get(5..).map(PbRangeRequest::decode) {
+    let message = body.get(PREFIX..).unwrap_or_default();
+    let mut writes = false;
+    if head.uri.path() == TXN {
+        let txn = PbTxnRequest::decode(message).unwrap_or_default();
+        writes = txn
+            .success
+            .iter()
+            .chain(&txn.failure)
+            .any(|op| !matches!(op.request, Some(PbTxnOpRequest::RequestRange(_))));
+    } else if head.uri.path() == RANGE && !message.is_empty() {
+        let read = PbRangeRequest::decode(message).unwrap_or_default();
         sidecar.reads.lock().expect("nobody panics").push((read, Instant::now()));
     }
-    Request::from_parts(head, body.into())
+    (Request::from_parts(head, body.into()), Some(if writes { Requests::Writes } else { Requests::Reads }))
+}
+
+async fn forward(sidecar: &Sidecar, request: Request) -> Response {
+    match sidecar.member.clone().oneshot(request.map(Body::new)).await {
+        Ok(response) => response.map(axum::body::Body::new),
+        Err(_) => ENVOY.response(),
+    }
+}
+
+async fn forward_unless_sick(sidecar: &Sidecar, kind: Requests, request: Request) -> Response {
+    let mut sickness = sidecar.sickness.subscribe();
+    let _ = sickness.wait_for(|sickness| !sickness.shows(kind, Symptom::Silence)).await;
+    if sickness.borrow().shows(kind, Symptom::TimedOut) {
+        return timed_out().into_http();
+    }
+    if !matches!(kind, Requests::Watches | Requests::Renewals) {
+        return forward(sidecar, request).await;
+    }
+    let request = request.map(|body| while_well(body, kind, sickness.clone()));
+    forward(sidecar, request).await.map(|body| while_well(body, kind, sickness))
+}
+
+/// Passes the messages of a stream on while its kind works.
+fn while_well(body: axum::body::Body, kind: Requests, sickness: watch::Receiver<Sickness>) -> axum::body::Body {
+    let frames = stream::unfold(Some((body, sickness)), move |state| async move {
+        let (mut body, mut sickness) = state?;
+        let frame = tokio::select! {
+            frame = body.frame() => frame?,
+            true = sickness.wait_for(|sickness| sickness.shows(kind, Symptom::TimedOut)).map(|seen| seen.is_ok()) => {
+                let trailers = timed_out().into_http::<Body>().into_parts().0.headers;
+                return Some((Ok(Frame::trailers(trailers)), None));
+            }
+        };
+        let _ = sickness.wait_for(|sickness| !sickness.shows(kind, Symptom::Silence)).await;
+        Some((frame, Some((body, sickness))))
+    });
+    axum::body::Body::new(StreamBody::new(frames))
+}
+
+fn timed_out() -> Status {
+    Status::unavailable("etcdserver: request timed out")
+}
+
+async fn list_members(sidecar: &Sidecar, request: Request) -> Response {
+    let response = forward(sidecar, request).await;
+    let advertised = sidecar.advertised.lock().expect("nobody panics").clone();
+    if advertised.is_empty() {
+        return response;
+    }
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.unwrap_or_default();
+    let trailers = body.trailers().cloned();
+    let mut list = PbMemberListResponse::decode(body.to_bytes().get(PREFIX..).unwrap_or_default()).unwrap_or_default();
+    for member in &mut list.members {
+        member.client_ur_ls.clone_from(&advertised);
+    }
+    sidecar.has_advertised.store(true, Ordering::SeqCst);
+    let length = u32::try_from(list.encoded_len()).expect("it is short");
+    let message = Bytes::from([&[0][..], &length.to_be_bytes(), &list.encode_to_vec()].concat());
+    Response::from_parts(head, axum::body::Body::new(Full::new(message).with_trailers(ready(trailers.map(Ok)))))
 }
 
 /// Returns when etcd has begun to answer, or cannot be reached.
