@@ -1,32 +1,39 @@
 //! The way to etcd: a channel for etcd-client that finds a member that serves, for every connection anew.
 //!
-//! 1. Clones of [`Reach`] share one connection, the *link*. A request takes the link if its member answers, and otherwise
-//!    waits for the next one. All requests share the search for it.
+//! 1. Clones of [`Reach`] share one connection, the *link*. A request takes the link unless some kind of request is
+//!    [overdue](unanswered) there, and otherwise waits for the next one. All requests share the search for it. If the member
+//!    still serves reads, only the overdue kinds wait.
 //! 2. Each search reads the connect options and resolves the names again, so that replaced certificates and moved members
 //!    are found.
-//! 3. What runs on a link stays there when new requests take another one.
+//! 3. If a member fails, the streams on its link [break](exchange), so that they move, too. Other requests stay there.
 //! 4. A request goes to another member only if nothing of it was sent. Whatever else fails is the caller's to repeat.
 //! 5. An address that the caller has not given is used only with [`proof`] that it leads to the same store.
 
 pub(crate) mod address;
 mod answer;
+mod dial;
+mod exchange;
+mod failover;
 mod given;
 mod health;
 mod latest;
-mod lent;
 mod link;
 mod login;
 mod members;
 mod names;
 mod proof;
+mod request_kind;
+mod route;
 mod search;
 mod settings;
 mod socket;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
+mod trial;
+mod unanswered;
 pub(crate) mod warnings;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -34,21 +41,23 @@ use etcd_client::{Client, ConnectOptions, Error};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use http::{Request, Response};
 use tokio::runtime::Handle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
 use tower::{BoxError, Service, util::BoxCloneSyncService};
 
-use self::answer::Answer;
-use self::lent::Lent;
+use self::exchange::Exchange;
 use self::link::Link;
 use self::login::TOKEN;
-use self::search::Route;
+use self::request_kind::RequestKind;
+use self::route::Route;
 use self::settings::OwnChannel;
+use self::unanswered::SILENCE;
 
 use crate::error::unsent;
 use crate::sync::lock;
 
+pub(crate) use self::proof::LeaseMark;
 pub(crate) use self::settings::{Options, invalid};
 
 /// How often a request goes to another member because nothing of it was sent.
@@ -59,17 +68,22 @@ const DOUBLINGS: u32 = 4;
 
 /// The way to a cluster, and the link that is in use.
 #[derive(Clone)]
-pub(crate) struct Reach {
+pub(crate) struct Reach(Arc<SharedReach>);
+
+struct SharedReach {
     route: Arc<Route>,
-    current: Arc<Mutex<Option<Current>>>,
+    current: Mutex<Option<Current>>,
     /// Connections end with the runtime in which they begin. Requests may come from others.
     runtime: Handle,
 }
 
 /// The newest search, and the given endpoints with which it began.
+#[derive(Clone)]
 struct Current {
     endpoints: Arc<[String]>,
     outcome: SearchOutcome,
+    /// The link that was in use before, until the search ends.
+    old: Weak<Link>,
 }
 
 type SearchOutcome = Shared<BoxFuture<'static, Result<Found, Failed>>>;
@@ -77,7 +91,7 @@ type SearchOutcome = Shared<BoxFuture<'static, Result<Found, Failed>>>;
 #[derive(Clone)]
 struct Found {
     link: Link,
-    _following: Arc<AbortOnDropHandle<()>>,
+    _tending: Arc<AbortOnDropHandle<()>>,
 }
 
 /// A search that found nobody. Requests share its error until the next one may begin: while etcd is away, thousands of them
@@ -88,125 +102,148 @@ struct Failed {
     again: Instant,
     /// How many searches have failed, one after the other.
     failures: u32,
+    /// The link that was in use last. Its streams go on until another member serves.
+    old: Option<Arc<Link>>,
 }
 
 impl Failed {
-    fn new(status: Status, failures: u32) -> Self {
+    fn new(status: Status, failures: u32, old: Option<Arc<Link>>) -> Self {
         let pause = Duration::from_millis(30) * (1 << failures.min(DOUBLINGS));
-        Self { status: unsent(status), again: Instant::now() + pause.mul_f64(fastrand::f64()), failures: failures + 1 }
+        let again = Instant::now() + pause.mul_f64(fastrand::f64());
+        Self { status: unsent(status), again, failures: failures + 1, old }
     }
 }
 
 impl Reach {
     /// Connects with the first request, in the present runtime.
     pub(crate) fn new(endpoints: Vec<String>, options: Options) -> Self {
-        Self::of(Route::new(endpoints, options, names::system()))
+        Self::of(Route::new(endpoints, options, names::system()).into())
     }
 
-    fn of(route: Route) -> Self {
-        Self { route: route.into(), current: Arc::default(), runtime: Handle::current() }
+    fn of(route: Arc<Route>) -> Self {
+        Self(Arc::new(SharedReach { route, current: Mutex::default(), runtime: Handle::current() }))
     }
 
     /// The same way with a link of its own, in the present runtime. What is known of the members is shared.
     pub(crate) fn beside(&self) -> Self {
-        Self { route: self.route.clone(), current: Arc::default(), runtime: Handle::current() }
+        Self::of(self.0.route.clone())
     }
 
     /// Returns the present connect options, or what is wrong with them or with the endpoints.
     pub(crate) async fn options(&self) -> Result<ConnectOptions, Arc<Error>> {
-        Ok(self.route.settings.read().await?.options.clone())
+        Ok(self.0.route.settings.read().await?.options.clone())
+    }
+
+    /// Waits until the name of some endpoint has an address, or none has. Fails if that takes longer than `limit`.
+    pub(crate) async fn look_up(&self, limit: Duration) -> Result<(), String> {
+        self.0.route.look_up(limit).await
     }
 
     /// Returns a client whose requests go through this. Logs in if the options have a user.
     pub(crate) async fn client(&self, options: ConnectOptions) -> Result<Client, Error> {
         let channel = etcd_client::Channel::Custom(BoxCloneSyncService::new(self.clone()));
-        let given = &self.route.given;
+        let given = &self.0.route.given;
         let channel = OwnChannel { channel, sender: given.sender.clone() };
         Client::connect_with_balanced_channel(&*given.endpoints(), Some(options), channel).await
     }
 
     /// Takes a lease of the session as a mark of its store.
-    pub(crate) fn remember_lease(&self, lease: i64) {
-        self.route.members.remember_lease(lease);
+    pub(crate) fn remember_lease(&self, lease: LeaseMark) {
+        self.0.route.members.remember_lease(lease);
     }
 
-    /// Returns the link in use, or the search for the next one.
-    fn next_link(&self) -> SearchOutcome {
-        let mut current = lock(&self.current);
-        let endpoints = self.route.given.endpoints();
+    /// Returns the link for a request of this kind.
+    async fn link_for(&self, kind: RequestKind) -> Result<Link, Status> {
+        let Current { outcome, old, .. } = self.newest_search();
+        let meanwhile = async {
+            let old = Link::clone(&*old.upgrade()?);
+            old.health.until_fit_for(kind).await;
+            Some(old)
+        };
+        tokio::select! {
+            biased;
+            outcome = outcome => outcome.map(|found| found.link).map_err(|failed| failed.status),
+            Some(old) = meanwhile => Ok(old),
+        }
+    }
+
+    /// Returns the search that has found the link in use. Begins another one if that link is not fit.
+    fn newest_search(&self) -> Current {
+        let mut current = lock(&self.0.current);
+        let endpoints = self.0.route.given.endpoints();
         let mut old = None;
         let mut failures = 0;
-        if let Some(Current { outcome, .. }) = current.as_ref().filter(|last| Arc::ptr_eq(&last.endpoints, &endpoints))
-        {
-            match outcome.clone().now_or_never() {
-                None => return outcome.clone(),
-                Some(Ok(found)) if found.link.health.is_fit() => return outcome.clone(),
-                Some(Err(failed)) if Instant::now() < failed.again => return outcome.clone(),
-                Some(Ok(found)) => old = Some(found.link),
-                Some(Err(failed)) => failures = failed.failures,
+        if let Some(last) = current.as_ref().filter(|last| Arc::ptr_eq(&last.endpoints, &endpoints)) {
+            match last.outcome.clone().now_or_never() {
+                None => return last.clone(),
+                Some(Ok(found)) if found.link.health.is_fit() => return last.clone(),
+                Some(Err(failed)) if Instant::now() < failed.again => return last.clone(),
+                Some(Ok(found)) => old = Some(Arc::new(found.link)),
+                Some(Err(failed)) => {
+                    failures = failed.failures;
+                    old = failed.old;
+                }
             }
         }
+        let weak = old.as_ref().map_or_else(Weak::new, Arc::downgrade);
         let outcome = self.search(endpoints.clone(), old, failures);
-        *current = Some(Current { endpoints, outcome: outcome.clone() });
-        outcome
+        current.insert(Current { endpoints, outcome, old: weak }).clone()
     }
 
     /// Searches in a task of its own, because a caller with a short limit gives up before the search ends.
-    fn search(&self, endpoints: Arc<[String]>, old: Option<Link>, failures: u32) -> SearchOutcome {
-        let route = self.route.clone();
-        let search = self.runtime.spawn(async move {
-            let link = route.search(&endpoints, old).await.map_err(|status| Failed::new(status, failures))?;
-            let followed = link.clone();
-            let following = tokio::spawn(async move { route.follow(&followed).await });
-            Ok(Found { link, _following: AbortOnDropHandle::new(following).into() })
+    fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Link>>, failures: u32) -> SearchOutcome {
+        let route = self.0.route.clone();
+        let reach = Arc::downgrade(&self.0);
+        let search = self.0.runtime.spawn(async move {
+            let found = route.find(&endpoints, old.as_deref()).await;
+            let link = found.map_err(|status| Failed::new(status, failures, old))?;
+            let tended = link.clone();
+            let tending = tokio::spawn(async move {
+                tokio::select! {
+                    () = route.follow(&tended) => {}
+                    () = Self::supervise(reach, &tended) => {}
+                }
+            });
+            Ok(Found { link, _tending: AbortOnDropHandle::new(tending).into() })
         });
-        let ended = |_| Err(Failed::new(Status::unknown("the runtime of the connection has shut down"), 0));
+        let ended = |_| Err(Failed::new(Status::unknown("the runtime of the connection has shut down"), 0, None));
         async move { search.await.unwrap_or_else(ended) }.boxed().shared()
     }
 
-    async fn send(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let (mut parts, mut body) = request.into_parts();
-        let credentials = self.route.login.prepare(&mut parts);
-        let mut resends = 0;
+    /// Begins the next search as soon as something is overdue on `link`. No request may come to do that: a stream only waits.
+    async fn supervise(reach: Weak<SharedReach>, link: &Link) {
         loop {
-            let Found { link, .. } = self.next_link().await.map_err(|failed| failed.status)?;
-            if let Some(token) = parts.headers.get(TOKEN) {
-                link.keep_token(token);
+            link.health.until_overdue().await;
+            if let Some(reach) = reach.upgrade() {
+                Self(reach).newest_search();
             }
-            let (lent, kept) = Lent::new(body, link.health.clone());
-            let request = Request::from_parts(parts.clone(), Body::new(lent));
-            let response = match link.call(request).await {
-                Ok(response) => response,
-                Err(error) => match kept.take().filter(|_| resends < RESENDS) {
-                    Some(unread) => {
-                        link.health.end();
-                        body = unread;
-                        resends += 1;
-                        continue;
-                    }
-                    None => return Err(error),
-                },
-            };
-            link.health.hear();
-            if let Some(status) = Status::from_header_map(response.headers()) {
-                self.judge(&link, &status);
-                if let Some(instead) = self.route.login.instead(credentials, &status) {
-                    return Ok(instead);
-                }
-            }
-            return Ok(response.map(|body| link.health.listen(body)));
+            // The next search ends this task. None has begun if the one that found `link` was just about to end.
+            sleep(SILENCE).await;
         }
     }
 
-    /// Keeps away from a member that cannot serve.
-    fn judge(&self, link: &Link, status: &Status) {
-        match Answer::of(status) {
-            Answer::Refuses => {
-                self.route.members.note(link.at, false);
-                link.health.end();
+    async fn send(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let (mut head, mut body) = request.into_parts();
+        let login = &self.0.route.login;
+        let credentials = login.prepare(&mut head);
+        let mut resends = 0;
+        loop {
+            let link = self.link_for(RequestKind::of(head.uri.path(), &[])).await?;
+            if let Some(token) = head.headers.get(TOKEN) {
+                link.keep_token(token);
             }
-            Answer::Leaderless if status.message() == "etcdserver: no leader" => link.health.set_leaderless(true),
-            _ => {}
+            let exchange = Exchange::new(link.health.clone(), head.uri.clone(), body);
+            let error = match exchange.send(&link, head.clone()).await {
+                Ok(response) => {
+                    let status = Status::from_header_map(response.headers());
+                    return Ok(status.and_then(|status| login.instead(credentials, &status)).unwrap_or(response));
+                }
+                Err(error) => error,
+            };
+            let Some(unread) = exchange.take_unread().filter(|_| resends < RESENDS) else { return Err(error) };
+            link.health.end();
+            body = unread;
+            resends += 1;
         }
     }
 }

@@ -29,7 +29,7 @@
 //! | file | methods of `Core` |
 //! |---|---|
 //! | `core.rs` | the present lease, health and end of the session: `lease`, `safe`, `spawn`, `begin`, `finish` |
-//! | `fence.rs` | the fence key: `fence_key`, `rewrite_fence`, `watch_fence` |
+//! | `fence.rs` | the fence key: `fence_key`, `rewrite_fence`, `remember_lease`, `watch_fence` |
 //! | `driver.rs` | the engine: `acquire`, `release`, `give_up`, `report`, `report_under` |
 //! | `driver/send.rs` | the engine's requests: `launch` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |

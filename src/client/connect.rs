@@ -24,11 +24,14 @@ pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// does not cost the lease. Also the time limit for opening a session if somebody listens but does not answer.
 pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(5);
 
+/// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is dead.
+const LOOK_UP_LIMIT: Duration = Duration::from_secs(15);
+
 /// Returns the connect options that a session needs. Add TLS, credentials and more to them.
 ///
 /// - Connecting may take 2 s, and a request 5 s.
-/// - While a request is under way, HTTP/2 keep-alive pings every 5 s, and expects an answer within 2 s. etcd closes the
-///   connection if pings come more often, or while no request is under way.
+/// - While a request is under way, HTTP/2 keep-alive pings every 5 s, and expects an answer within 6 s, so that a slow
+///   link ends no connection. etcd closes the connection if pings come more often, or while no request is under way.
 /// - A member that has lost contact with its cluster returns an error instead of staying silent.
 /// - An expired authentication token is renewed.
 ///
@@ -39,7 +42,7 @@ pub fn connect_options() -> ConnectOptions {
     ConnectOptions::new()
         .with_connect_timeout(CONNECT_LIMIT)
         .with_timeout(CALL_LIMIT)
-        .with_keep_alive(Duration::from_secs(5), Duration::from_secs(2))
+        .with_keep_alive(Duration::from_secs(5), Duration::from_secs(6))
         .with_keep_alive_while_idle(false)
         .with_require_leader(true)
         .with_auto_token_refresh(true)
@@ -78,13 +81,33 @@ pub async fn connect_client(
     options: impl Fn() -> io::Result<ConnectOptions> + Send + Sync + 'static,
 ) -> Result<Client> {
     let target = Target { endpoints: endpoints.into_endpoints(), options: Options::Function(Arc::new(options)) };
-    Ok(target.connect("endpoints", None, |options| options).await?.client)
+    Ok(target.connect("endpoints", None, Purpose::Client).await?.client)
 }
 
 /// Whom to connect to, and how.
 pub(crate) struct Target {
     pub(crate) endpoints: Vec<String>,
     pub(crate) options: Options,
+}
+
+/// What a client is connected for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The caller gets it. Its first request looks up the names.
+    Client,
+    Session,
+    /// It only renews the lease of an isolated session.
+    Renewals,
+}
+
+impl Purpose {
+    fn adapt(self, options: ConnectOptions) -> ConnectOptions {
+        match self {
+            Self::Client | Self::Session => options,
+            // A renewal has little time for each attempt. The renewer logs in by itself, and lets a slow login go on.
+            Self::Renewals => options.with_auto_token_refresh(false),
+        }
+    }
 }
 
 pub(crate) enum Connection {
@@ -96,26 +119,26 @@ impl Connection {
     pub(crate) async fn open(self, patience: Option<Duration>) -> Result<Connected> {
         match self {
             Self::Client(client) => Ok((*client).into()),
-            Self::Target(target) => target.connect("endpoints", patience, |options| options).await,
+            Self::Target(target) => target.connect("endpoints", patience, Purpose::Session).await,
         }
     }
 }
 
 impl Target {
-    /// Connects with the options to which `change` was applied. `option` is the name of the endpoints in errors.
+    /// Connects. `option` is the name of the endpoints in errors.
     pub(crate) async fn connect(
         self,
         option: &'static str,
         patience: Option<Duration>,
-        change: impl FnOnce(ConnectOptions) -> ConnectOptions,
+        purpose: Purpose,
     ) -> Result<Connected> {
         address::check(&self.endpoints).map_err(|reason| Error::InvalidOption { option, reason })?;
         let names = self.endpoints.join(", ").into();
         let reach = Reach::new(self.endpoints.clone(), self.options);
         if !has_openssl() {
-            return log_in(reach, names, option, patience, change).await;
+            return log_in(reach, names, option, patience, purpose).await;
         }
-        let options = change(first_options::read(&reach, option, &names, patience).await?);
+        let options = purpose.adapt(first_options::read(&reach, option, &names, patience).await?);
         let client = Client::connect(self.endpoints, Some(options)).await;
         let client = client.map_err(|error| Error::from(error).at(&names))?;
         Ok(Connected { client, endpoints: names, reach: None })
@@ -134,10 +157,15 @@ pub(crate) async fn log_in(
     names: Box<str>,
     option: &'static str,
     patience: Option<Duration>,
-    change: impl FnOnce(ConnectOptions) -> ConnectOptions,
+    purpose: Purpose,
 ) -> Result<Connected> {
-    let begun = Instant::now();
-    let options = change(first_options::read(&reach, option, &names, patience).await?);
+    let asked = Instant::now();
+    let options = purpose.adapt(first_options::read(&reach, option, &names, patience).await?);
+    if purpose != Purpose::Client {
+        look_up(&reach, &names, patience).await?;
+    }
+    // A slow name server does not count against etcd's time limit, but it counts against `patience`.
+    let begun = if patience.is_some() { asked } else { Instant::now() };
     let mut delays = retry::delays();
     let mut clients = FuturesUnordered::new();
     let answer = patience.unwrap_or(CALL_LIMIT);
@@ -168,6 +196,15 @@ pub(crate) async fn log_in(
         opening.failed(&error);
         sleep(delay).await;
     }
+}
+
+/// Waits for the addresses of the endpoints. The search for a member reports a name that has none.
+async fn look_up(reach: &Reach, names: &str, patience: Option<Duration>) -> Result<()> {
+    let failed = |reason: &str| Error::told(code::UNAVAILABLE, reason).at(names);
+    let opening = Opening::begin(names, patience);
+    opening.failed(&failed("the DNS look-up takes long"));
+    let limit = patience.map_or(LOOK_UP_LIMIT, |patience| patience.max(Duration::from_secs(1)));
+    reach.look_up(limit).await.map_err(|reason| failed(&reason))
 }
 
 pub(crate) fn no_answer(limit: Duration) -> Error {

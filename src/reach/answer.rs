@@ -11,8 +11,8 @@ use crate::error::NO_MEMBER;
 pub(super) enum Answer {
     /// etcd does what it is asked, or has a reason not to that any member has.
     Serves,
-    /// The member has no leader at the moment.
-    Leaderless,
+    /// The member cannot serve at the moment: it has no leader, or the request has timed out there.
+    Unavailable,
     /// The member is a learner, or a proxy cannot reach it.
     Refuses,
     /// The status is neither etcd's nor the client's, and says nothing about the member.
@@ -29,7 +29,7 @@ impl Answer {
         match (is_of_etcd(status), status.code()) {
             // `UNAVAILABLE` before etcd 3.6, `FAILED_PRECONDITION` since.
             (true, _) if status.message() == "etcdserver: rpc not supported for learner" => Self::Refuses,
-            (true, Code::Unavailable) => Self::Leaderless,
+            (true, Code::Unavailable) => Self::Unavailable,
             (true, _) => Self::Serves,
             (false, Code::Unavailable) => Self::Refuses,
             (false, _) => Self::Foreign,

@@ -1,57 +1,68 @@
-//! Whether a member still answers on a connection.
+//! Whether the member behind a connection still serves. [`Unanswered`] has the rule; this applies it as time passes.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
 
-use http_body_util::BodyExt;
-use tonic::body::Body;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
-/// A member may owe an answer for this long, and for three times the longest that it took lately.
-const SILENCE: Duration = Duration::from_millis(500);
-
-/// Answers that take longer do not make the connection more patient: the member was frozen then.
-const SLOWEST: Duration = Duration::from_secs(1);
-
-/// Times are counted from here, in microseconds.
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+use super::answer::Answer;
+use super::request_kind::RequestKind;
+use super::unanswered::{SILENCE, Unanswered};
+use super::warnings;
+use crate::error::explain;
+use crate::sync::lock;
 
 /// What is known of a connection from the messages that passed.
 #[derive(Debug, Default)]
 pub(super) struct LinkHealth {
-    /// The connection is closed, or its member cannot serve.
+    /// The connection is closed, or takes no further request.
     over: AtomicBool,
-    /// The member has lost its leader.
-    leaderless: AtomicBool,
-    /// When the oldest message left since the last answer, or 0.
-    asked: AtomicU64,
-    /// The longest time to an answer. It shrinks with each answer.
-    slowest: AtomicU64,
+    unanswered: Mutex<Unanswered>,
+    /// A wait for an answer has begun.
+    asked: Notify,
+    answered: Notify,
+    /// Another member serves what this one has failed to. The streams on this connection end.
+    pub(super) replaced: CancellationToken,
 }
 
 impl LinkHealth {
     /// Notes that a message leaves.
-    pub(super) fn ask(&self) {
-        let _ = self.asked.compare_exchange(0, now(), Relaxed, Relaxed);
-    }
-
-    /// Notes an answer to any message.
-    pub(super) fn hear(&self) {
-        let asked = self.asked.swap(0, Relaxed);
-        if asked > 0 {
-            let slowest = self.slowest.load(Relaxed);
-            let took = now().saturating_sub(asked).min(micros(SLOWEST));
-            self.slowest.store(took.max(slowest - slowest / 64), Relaxed);
+    pub(super) fn ask(&self, kind: RequestKind) {
+        let begins_wait = self.unanswered().ask(kind, Instant::now());
+        if begins_wait {
+            self.asked.notify_one();
         }
     }
 
-    /// Counts each message of a response as an answer.
-    pub(super) fn listen(self: &Arc<Self>, body: Body) -> Body {
-        let health = self.clone();
-        Body::new(body.map_frame(move |frame| {
-            health.hear();
-            frame
-        }))
+    /// Notes an answer of etcd.
+    pub(super) fn hear(&self, kind: RequestKind) {
+        let mut unanswered = self.unanswered();
+        let was_reported = unanswered.is_reported();
+        unanswered.hear(kind, Instant::now());
+        let is_back = was_reported && !unanswered.is_reported();
+        drop(unanswered);
+        self.answered.notify_waiters();
+        if is_back {
+            warnings::way_is_back();
+        }
+    }
+
+    /// Notes the error with which a request has ended.
+    pub(super) fn judge(&self, kind: RequestKind, status: &Status) {
+        match Answer::of(status) {
+            Answer::Serves => self.hear(kind),
+            Answer::Unavailable | Answer::Refuses => self.refuse(kind, status),
+            Answer::Foreign | Answer::Broken => {}
+        }
+    }
+
+    pub(super) fn refuse(&self, kind: RequestKind, status: &Status) {
+        let refusal = explain(&status.clone().into());
+        self.unanswered().refuse(kind, refusal, Instant::now());
+        self.asked.notify_one();
     }
 
     pub(super) fn end(&self) {
@@ -62,26 +73,46 @@ impl LinkHealth {
         self.over.load(Relaxed)
     }
 
-    pub(super) fn set_leaderless(&self, leaderless: bool) {
-        self.leaderless.store(leaderless, Relaxed);
-    }
-
-    pub(super) fn is_leaderless(&self) -> bool {
-        self.leaderless.load(Relaxed)
-    }
-
-    /// Whether the next request may take this connection.
+    /// Returns whether the next request may take this connection.
     pub(super) fn is_fit(&self) -> bool {
-        let asked = self.asked.load(Relaxed);
-        let owed = if asked == 0 { 0 } else { now().saturating_sub(asked) };
-        !self.is_over() && !self.is_leaderless() && owed < micros(SILENCE) + 3 * self.slowest.load(Relaxed)
+        !self.is_over() && self.unanswered().due().is_none_or(|due| Instant::now() < due)
     }
-}
 
-fn now() -> u64 {
-    micros(START.elapsed()) + 1
-}
+    /// Completes when a kind of request is overdue.
+    pub(super) async fn until_overdue(&self) {
+        loop {
+            let now = Instant::now();
+            let due = self.unanswered().due();
+            match due {
+                None => self.asked.notified().await,
+                Some(due) if due <= now => return,
+                // Another kind may be asked for meanwhile, and be due earlier.
+                Some(due) => sleep_until(due.min(now + SILENCE)).await,
+            }
+        }
+    }
 
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+    /// Completes when the connection is fit again.
+    pub(super) async fn until_fit(&self) {
+        self.until(|| self.is_fit()).await;
+    }
+
+    /// Completes when a request of this kind may take the connection, although others may not.
+    pub(super) async fn until_fit_for(&self, kind: RequestKind) {
+        self.until(|| !self.is_over() && self.unanswered().admits(kind, Instant::now())).await;
+    }
+
+    async fn until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let answered = self.answered.notified();
+            if holds() {
+                return;
+            }
+            answered.await;
+        }
+    }
+
+    pub(super) fn unanswered(&self) -> MutexGuard<'_, Unanswered> {
+        lock(&self.unanswered)
+    }
 }

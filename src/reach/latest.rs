@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::sync::lock;
 
@@ -15,6 +15,9 @@ const WITH_EARLIER: Duration = Duration::from_secs(1);
 /// How long to wait if there is none.
 const WITHOUT: Duration = Duration::from_secs(5);
 
+/// If nobody was waiting when an attempt ended, the next caller within this time gets its outcome.
+const FRESH: Duration = Duration::from_secs(10);
+
 /// Runs one attempt at a time, since each one that hangs takes a thread, and keeps the last success.
 pub(super) struct Latest<T, E> {
     state: Mutex<State<T, E>>,
@@ -22,10 +25,12 @@ pub(super) struct Latest<T, E> {
 
 struct State<T, E> {
     last: Option<T>,
-    under_way: Option<Attempt<T, E>>,
+    /// It is under way, or nobody has got its outcome yet.
+    attempt: Option<Attempt<T, E>>,
 }
 
-type Attempt<T, E> = Shared<BoxFuture<'static, Result<T, Arc<E>>>>;
+/// Returns the outcome, and when it came.
+type Attempt<T, E> = Shared<BoxFuture<'static, (Result<T, Arc<E>>, Instant)>>;
 
 /// An outcome of now, or the last success if there is none now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +39,16 @@ pub(super) enum Outcome<T> {
     Earlier(T),
 }
 
+/// What the last success is worth to a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Earlier {
+    Usable,
+    Useless,
+}
+
 impl<T, E> Default for Latest<T, E> {
     fn default() -> Self {
-        Self { state: Mutex::new(State { last: None, under_way: None }) }
+        Self { state: Mutex::new(State { last: None, attempt: None }) }
     }
 }
 
@@ -49,40 +61,64 @@ where
         self.state().last.clone()
     }
 
-    /// Waits for the attempt that is under way, or for a new one. Returns an error only if there was never a success.
-    pub(super) async fn get<F>(&self, attempt: impl FnOnce() -> F) -> Result<Outcome<T>, Arc<E>>
+    /// Waits for the outcome of the present attempt, or of a new one. Returns an error only if there is no success to use.
+    /// `what` says what takes too long.
+    pub(super) async fn get<F>(
+        &self,
+        what: &str,
+        earlier: Earlier,
+        begin: impl FnOnce() -> F,
+    ) -> Result<Outcome<T>, Arc<E>>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let limit = if self.last().is_some() { WITH_EARLIER } else { WITHOUT };
-        let found = timeout(limit, self.under_way(attempt)).await;
-        let found = found.unwrap_or_else(|_| Err(Arc::new(io::Error::from(io::ErrorKind::TimedOut).into())));
-        let mut state = self.state();
-        match found {
-            Ok(value) => {
-                state.last = Some(value.clone());
-                Ok(Outcome::New(value))
-            }
-            Err(error) => state.last.clone().map(Outcome::Earlier).ok_or(error),
-        }
+        let last = self.last().filter(|_| earlier == Earlier::Usable);
+        let limit = if last.is_some() { WITH_EARLIER } else { WITHOUT };
+        let found = match timeout(limit, self.attempt(begin)).await {
+            Ok((found, _)) => self.take(found),
+            Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, too_long(what, limit)).into())),
+        };
+        found.map(Outcome::New).or_else(|error| last.map(Outcome::Earlier).ok_or(error))
     }
 
-    fn under_way<F>(&self, attempt: impl FnOnce() -> F) -> Attempt<T, E>
+    /// Waits for as long as it takes, and leaves the outcome to the next [`get`](Self::get). Returns whether it is a success.
+    pub(super) async fn prepare<F>(&self, begin: impl FnOnce() -> F) -> bool
+    where
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        self.attempt(begin).await.0.is_ok()
+    }
+
+    fn take(&self, found: Result<T, Arc<E>>) -> Result<T, Arc<E>> {
+        let mut state = self.state();
+        state.attempt.take_if(|attempt| attempt.peek().is_some());
+        if let Ok(value) = &found {
+            state.last = Some(value.clone());
+        }
+        found
+    }
+
+    fn attempt<F>(&self, begin: impl FnOnce() -> F) -> Attempt<T, E>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let mut state = self.state();
-        // One that has ended may have seen what was true long ago.
-        if let Some(attempt) = state.under_way.as_ref().filter(|attempt| (*attempt).clone().now_or_never().is_none()) {
-            return attempt.clone();
+        let is_fresh =
+            |attempt: &Attempt<T, E>| attempt.clone().now_or_never().is_none_or(|(_, at)| at.elapsed() < FRESH);
+        if let Some(attempt) = state.attempt.clone().filter(is_fresh) {
+            return attempt;
         }
         // In a task of its own, so that it goes on if its caller gives up.
-        let attempt = tokio::spawn(attempt());
-        let attempt = async move { attempt.await.unwrap_or_else(|error| Err(io::Error::other(error).into())) };
-        state.under_way.insert(attempt.map(|found| found.map_err(Arc::new)).boxed().shared()).clone()
+        let task = tokio::spawn(begin().map(|found| (found.map_err(Arc::new), Instant::now())));
+        let failed = |error| (Err(Arc::new(io::Error::other(error).into())), Instant::now());
+        state.attempt.insert(task.map(move |ended| ended.unwrap_or_else(failed)).boxed().shared()).clone()
     }
 
     fn state(&self) -> MutexGuard<'_, State<T, E>> {
         lock(&self.state)
     }
+}
+
+pub(super) fn too_long(what: &str, limit: Duration) -> String {
+    format!("{what} takes longer than {limit:?}")
 }

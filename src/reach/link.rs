@@ -10,7 +10,6 @@ use etcd_client::{Client, ConnectOptions, Error, MemberListResponse};
 use http::{HeaderName, HeaderValue, Request, Response, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, body::Body};
 use tower::{BoxError, Service as _, ServiceExt as _, service_fn, util::BoxCloneSyncService};
@@ -24,12 +23,6 @@ use crate::sync::lock;
 
 /// How long connecting may take, unless the options say otherwise.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-
-/// How long a member may take for the first read.
-const READ_LIMIT: Duration = Duration::from_secs(5);
-
-/// How long an election may take until the members that have no leader count as failed.
-const ELECTION: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct Link {
@@ -76,7 +69,7 @@ impl Link {
         self.client_with_token(None, options).await
     }
 
-    async fn client_with_token(
+    pub(super) async fn client_with_token(
         &self,
         token: Option<HeaderValue>,
         options: Option<ConnectOptions>,
@@ -92,36 +85,28 @@ impl Link {
         Client::from_channel(etcd_client::Channel::Custom(BoxCloneSyncService::new(channel)), options).await
     }
 
-    /// Has the member serve a read that takes a leader and a majority. A frozen member accepts connections, and a learner
-    /// or a proxy answers, too.
-    pub(super) async fn serve_read(&self) -> Result<(), Status> {
-        let options = ConnectOptions::new().with_require_leader(true);
-        let mut client = self.client(Some(options)).await.map_err(status_of)?;
-        let begun = Instant::now();
-        loop {
-            self.health.ask();
-            let answer = timeout(READ_LIMIT, client.get("\0", None)).await;
-            let answer = answer.map_err(|_| unreachable("no answer"))?;
-            let Err(error) = answer else { break };
-            let status = status_of(error);
-            match Answer::of(&status) {
-                Answer::Serves => break,
-                Answer::Leaderless if begun.elapsed() < ELECTION && !self.health.is_over() => {
-                    sleep(Duration::from_millis(fastrand::u64(50..150))).await;
-                }
-                Answer::Leaderless | Answer::Refuses | Answer::Foreign => return Err(status),
-                Answer::Broken => return Err(unreachable(status)),
-            }
-        }
-        self.health.hear();
-        self.health.set_leaderless(false);
-        Ok(())
-    }
-
     /// Asks the member for the members of its cluster, as whoever sent the last request.
     pub(super) async fn member_list(&self) -> Result<MemberListResponse, Error> {
-        let token = lock(&self.token).clone();
-        self.client_with_token(token, None).await?.member_list().await
+        self.client_with_token(self.token(), None).await?.member_list().await
+    }
+
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.health, &other.health)
+    }
+
+    pub(super) fn has_no_leader(&self) -> bool {
+        self.health.unanswered().is_refused_with("etcdserver: no leader")
+    }
+
+    /// Returns the endpoint, and its address if that is not the same.
+    pub(super) fn name(&self) -> String {
+        let endpoint = self.endpoint.authority().map_or("", |authority| authority.as_str());
+        let at = self.at.to_string();
+        if endpoint == at { at } else { format!("{endpoint} ({at})") }
+    }
+
+    pub(super) fn token(&self) -> Option<HeaderValue> {
+        lock(&self.token).clone()
     }
 
     pub(super) fn keep_token(&self, token: &HeaderValue) {

@@ -1,8 +1,8 @@
 //! What is known of the members of the cluster.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use etcd_client::MemberListResponse;
@@ -10,7 +10,8 @@ use http::Uri;
 
 use super::link::Link;
 use super::names::Names;
-use super::proof::Marks;
+use super::proof::{LeaseMark, Marks, founders};
+use super::request_kind::RequestKind;
 use crate::sync::lock;
 
 /// For this long, a member that failed is asked after all others.
@@ -18,19 +19,24 @@ const AVOIDED: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct KnownMembers {
-    /// When a member failed.
-    failed: Mutex<HashMap<SocketAddr, Instant>>,
+    failed: Mutex<HashMap<SocketAddr, MemberFailure>>,
     told: Mutex<Option<Told>>,
     /// The newest lease of the session, if the client has one.
-    lease: Mutex<Option<i64>>,
+    lease: Mutex<Option<LeaseMark>>,
+}
+
+struct MemberFailure {
+    when: Instant,
+    kinds: BTreeSet<RequestKind>,
 }
 
 /// What a member has told of its cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Told {
     cluster: u64,
-    /// The ids of the members in the first list of this cluster, and in the last one.
-    first: Vec<u64>,
+    /// The ids of the members that may have founded the cluster.
+    first: BTreeSet<u64>,
+    /// The ids of the members in the last list.
     last: Vec<u64>,
     /// Where the members say that they can be reached. Empty if a tunnel or a proxy is in between.
     pub(super) endpoints: Vec<String>,
@@ -39,20 +45,33 @@ pub(super) struct Told {
 }
 
 impl KnownMembers {
-    pub(super) fn note(&self, at: SocketAddr, serves: bool) {
-        let mut failed = lock(&self.failed);
-        failed.retain(|_, when| when.elapsed() < AVOIDED);
-        if serves {
-            failed.remove(&at);
-        } else {
-            failed.insert(at, Instant::now());
-        }
+    /// Notes that the member at `at` has failed, with these kinds of request if that is known.
+    pub(super) fn note_failure(&self, at: SocketAddr, kinds: &[RequestKind]) {
+        let mut failed = self.failed();
+        let failure =
+            failed.entry(at).or_insert_with(|| MemberFailure { when: Instant::now(), kinds: BTreeSet::new() });
+        failure.when = Instant::now();
+        failure.kinds.extend(kinds);
+    }
+
+    pub(super) fn note_success(&self, at: SocketAddr) {
+        self.failed().remove(&at);
+    }
+
+    /// Returns what the member at `at` has failed to serve lately.
+    pub(super) fn failed_kinds(&self, at: SocketAddr) -> BTreeSet<RequestKind> {
+        self.failed().get(&at).map(|failure| failure.kinds.clone()).unwrap_or_default()
     }
 
     /// The lowest rank is asked first. Equals are asked in a random order, so that clients spread over the members.
     pub(super) fn rank(&self, at: SocketAddr) -> (bool, u8) {
-        let failed = lock(&self.failed);
-        (failed.get(&at).is_some_and(|when| when.elapsed() < AVOIDED), fastrand::u8(..))
+        (self.failed().contains_key(&at), fastrand::u8(..))
+    }
+
+    fn failed(&self) -> MutexGuard<'_, HashMap<SocketAddr, MemberFailure>> {
+        let mut failed = lock(&self.failed);
+        failed.retain(|_, failure| failure.when.elapsed() < AVOIDED);
+        failed
     }
 
     /// Keeps what the member behind `link` tells of its cluster.
@@ -70,10 +89,12 @@ impl KnownMembers {
         }
         let last: Vec<u64> = list.members().iter().map(|member| member.id()).collect();
         let mut told = lock(&self.told);
-        let first = match told.take() {
+        let mut first = match told.take() {
             Some(earlier) if earlier.cluster == cluster => earlier.first,
-            _ => last.clone(),
+            _ => last.iter().copied().collect(),
         };
+        // A cluster that is founded anew has the same id, and again the founders that had left before the first list.
+        first.extend(founders(cluster, &last));
         *told = Some(Told { cluster, first, last, endpoints, by: link.at.ip() });
     }
 
@@ -81,7 +102,7 @@ impl KnownMembers {
         lock(&self.told).clone()
     }
 
-    pub(super) fn remember_lease(&self, lease: i64) {
+    pub(super) fn remember_lease(&self, lease: LeaseMark) {
         *lock(&self.lease) = Some(lease);
     }
 
@@ -89,7 +110,7 @@ impl KnownMembers {
     pub(super) fn marks(&self) -> Option<Marks> {
         let Told { cluster, first, last, .. } = self.told()?;
         let joined = last.into_iter().filter(|member| !first.contains(member)).collect();
-        Some(Marks { cluster, lease: *lock(&self.lease), joined }).filter(Marks::can_prove)
+        Some(Marks { cluster, lease: lock(&self.lease).clone(), joined }).filter(Marks::can_prove)
     }
 }
 
@@ -129,7 +150,7 @@ mod tests {
     fn loopback_is_no_address_of_a_cluster_that_was_reached_elsewhere() {
         let told = |by: &str| Told {
             cluster: 1,
-            first: Vec::new(),
+            first: BTreeSet::new(),
             last: Vec::new(),
             endpoints: Vec::new(),
             by: by.parse().unwrap(),
@@ -153,9 +174,9 @@ mod tests {
     fn a_member_that_failed_is_asked_after_the_others() {
         let members = KnownMembers::default();
         let [first, second] = ["10.0.0.1:2379", "10.0.0.2:2379"].map(|at| at.parse().unwrap());
-        members.note(first, false);
+        members.note_failure(first, &[]);
         assert!((0..100).all(|_| members.rank(second) < members.rank(first)));
-        members.note(first, true);
+        members.note_success(first);
         assert!((0..10_000).any(|_| members.rank(first) < members.rank(second)));
     }
 }

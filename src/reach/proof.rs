@@ -1,22 +1,39 @@
 //! Proves that an address which the caller has not given leads to the same store.
 //!
 //! The id of the cluster is no proof, and neither is that of a founding member. Both are hashes of settings, so every etcd
-//! with default settings has the same. These two things belong to one store only:
+//! with default settings has the same. These things belong to one store only:
 //!
 //! 1. A lease of the session, whose id is random.
-//! 2. A member that has joined later. Its id is also a hash of the time at which it was added.
+//! 2. The key of that lease, at a revision at which it existed. It outlives the lease until etcd is compacted.
+//! 3. A member that has joined later. Its id is also a hash of the time at which it was added.
 
-use etcd_client::{Client, ConnectOptions, Error};
+use std::sync::Arc;
+
+use etcd_client::{Client, ConnectOptions, Error, GetOptions};
 use tonic::Status;
 
 use super::link::{Link, status_of, unreachable};
 use super::login::is_without_authentication;
+use crate::error::{Verdict, verdict};
+use crate::name::Revision;
+
+/// No cluster is founded by more members. It bounds the search for the founders.
+const MOST_MEMBERS: usize = 12;
+
+/// A lease of the session, and its key.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaseMark {
+    pub(crate) id: i64,
+    pub(crate) key: Arc<str>,
+    /// The latest revision at which the key is known to have existed.
+    pub(crate) seen: Revision,
+}
 
 /// What tells a store from all others.
 #[derive(Clone, Debug)]
 pub(super) struct Marks {
     pub(super) cluster: u64,
-    pub(super) lease: Option<i64>,
+    pub(super) lease: Option<LeaseMark>,
     /// The ids of the members that have joined since the first list of members.
     pub(super) joined: Vec<u64>,
 }
@@ -51,7 +68,47 @@ impl Marks {
         if list.members().iter().any(|member| self.joined.contains(&member.id())) {
             return Ok(true);
         }
-        let Some(lease) = self.lease else { return Ok(false) };
-        Ok(client.lease_time_to_live(lease, None).await?.granted_ttl() > 0)
+        let Some(lease) = &self.lease else { return Ok(false) };
+        if client.lease_time_to_live(lease.id, None).await?.granted_ttl() > 0 {
+            return Ok(true);
+        }
+        match client.get(&*lease.key, Some(GetOptions::new().with_revision(lease.seen))).await {
+            Ok(found) => Ok(!found.kvs().is_empty()),
+            // The store does not have that revision.
+            Err(error) if verdict(&error) == Verdict::Again => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns the members that have founded `cluster`, if all of them are among `members`. The id of a cluster is the beginning
+/// of the SHA-1 of its founders' ids, in ascending order.
+pub(super) fn founders(cluster: u64, members: &[u64]) -> Vec<u64> {
+    let mut members = members.to_vec();
+    members.sort_unstable();
+    if members.len() > MOST_MEMBERS {
+        return members;
+    }
+    let subset = |chosen: u32| -> Vec<u64> {
+        members.iter().enumerate().filter(|(index, _)| chosen >> index & 1 == 1).map(|(_, id)| *id).collect()
+    };
+    let has_founded = |ids: &Vec<u64>| {
+        let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_be_bytes()).collect();
+        sha1_smol::Sha1::from(bytes).digest().bytes().starts_with(&cluster.to_be_bytes())
+    };
+    (1..1 << members.len()).rev().map(subset).find(has_founded).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These are the ids of every etcd with default settings.
+    #[test]
+    fn the_id_of_a_cluster_shows_its_founders() {
+        let cluster = 0xcdf8_1819_4e3a_8c32;
+        let founder = 0x8e9e_05c5_2164_694d;
+        assert_eq!(founders(cluster, &[u64::MAX, founder, 1]), [founder]);
+        assert_eq!(founders(cluster, &[u64::MAX, 1]), [0; 0]);
     }
 }

@@ -1,51 +1,51 @@
 //! The search for a member that serves.
 //!
 //! 1. Names are resolved anew, all at the same time. The members are asked one after the other, the next one without
-//!    waiting long for the one before. The first that serves a read wins.
-//! 2. The link in use so far is asked first, and wins if its member was only slow.
-//! 3. An address that may stand for several members is dialled again while it is silent.
-//! 4. What others have told takes part only if no given endpoint serves: the addresses that the members advertise, and the
+//!    waiting long for the one before. The link in use so far is asked first.
+//! 2. The first member wins that serves a read, the kinds that are overdue, and those that it has failed itself lately.
+//! 3. If nobody does, a member that serves a read is the best there is: that of the link in use before others.
+//! 4. An address that may stand for several members is dialled again while it is silent.
+//! 5. What others have told takes part only if no given endpoint serves: the addresses that the members advertise, and the
 //!    earlier addresses of a name that cannot be resolved. There, etcd has to [prove](super::proof) that it is the same.
 
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use http::Uri;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::answer::Answer;
-use super::given::Given;
-use super::latest::Outcome;
+use super::dial::{Dial, Redials};
+use super::latest::{Earlier, Outcome};
 use super::link::{Link, blame_port, unreachable};
-use super::login::Login;
-use super::members::{KnownMembers, Told};
-use super::names::{Lookup, Names};
+use super::members::Told;
 use super::proof::Marks;
-use super::settings::{Options, Settings, Valid, build_each};
+use super::request_kind::RequestKind;
+use super::route::Route;
+use super::settings::build_each;
 
 /// A member is asked alone for this long, then the next one as well.
 const STAGGER: Duration = Duration::from_millis(150);
 
 /// If no given endpoint serves for this long, others are asked, too.
-const LAST_RESORT: Duration = Duration::from_secs(2);
+const LAST_RESORT: Duration = Duration::from_secs(1);
 
-/// An address that is silent for this long is dialled again. Each further pause is longer by a third. That makes seven
-/// connections in the 5 s of a request: if one of three members hangs, all of them reach it once in 2,187 times.
-const REDIAL: Duration = Duration::from_millis(300);
+/// When a member has served a read, the search for a better one goes on for this long, and for four times what that read took.
+const SETTLE: Duration = Duration::from_secs(2);
 
-/// All that a search needs to know.
-pub(super) struct Route {
-    pub(super) given: Given,
-    pub(super) settings: Settings,
-    pub(super) members: KnownMembers,
-    pub(super) login: Login,
-    names: Names,
+/// The best member that a search has found.
+pub(super) enum Best {
+    /// It serves all that it was asked.
+    Serves(Link),
+    /// It serves a read, but not all the rest.
+    Reads(Link),
 }
 
 /// Who says that a member is at an address.
@@ -65,130 +65,118 @@ struct Candidate {
 
 type Resolved = (Endpoint, Source, Result<Outcome<Vec<SocketAddr>>, Arc<std::io::Error>>);
 
+type Trial<'a> = BoxFuture<'a, Result<Link, Status>>;
+
 struct Search<'a> {
     route: &'a Route,
     options: &'a ConnectOptions,
     told: Option<Told>,
     marks: Option<Marks>,
-    /// Where the link in use so far leads, if its member is silent.
-    silent: Option<SocketAddr>,
+    old: Option<&'a Link>,
+    overdue: &'a [RequestKind],
     names: FuturesUnordered<BoxFuture<'a, Resolved>>,
     /// Who takes part.
     stage: Source,
     candidates: Vec<Candidate>,
     /// Those who do not take part yet.
     reserve: Vec<Candidate>,
-    asked: FuturesUnordered<BoxFuture<'a, Result<Link, Status>>>,
+    /// Where a member was asked without proof. To ask there again adds nothing.
+    dialled: Vec<(SocketAddr, Uri)>,
+    trials: FuturesUnordered<Trial<'a>>,
+    redials: Redials<'a>,
+    /// Gets each link that has served a read.
+    readable: mpsc::UnboundedSender<Link>,
+    /// The best of these.
+    fallback: Option<Link>,
     errors: Vec<Status>,
 }
 
-impl Route {
-    pub(super) fn new(endpoints: Vec<String>, options: Options, lookup: Lookup) -> Self {
-        let endpoints: Arc<[String]> = endpoints.into();
-        Self {
-            given: Given::new(endpoints.clone()),
-            settings: Settings::new(endpoints, options),
-            members: KnownMembers::default(),
-            login: Login::default(),
-            names: Names::new(lookup),
-        }
+/// Searches among the `given` endpoints. `old` is the link in use so far, and `overdue` is what fails there.
+pub(super) async fn search(
+    route: &Route,
+    given: &Arc<[String]>,
+    old: Option<&Link>,
+    overdue: &[RequestKind],
+) -> Result<Best, Status> {
+    let recovery = old.filter(|old| !old.health.is_over()).map(|old| recover(old, overdue).shared());
+    // One late answer is no reason to read settings and names again.
+    if let Some(recovery) = recovery.clone()
+        && let Ok(Ok(old)) = timeout(STAGGER, recovery).await
+    {
+        return Ok(Best::Serves(old));
     }
-
-    /// Learns from time to time where the members are, for a later search.
-    pub(super) async fn follow(&self, link: &Link) {
-        // A program that ends at once needs no list.
-        let mut delay = Duration::from_millis(fastrand::u64(500..1_500));
-        while !link.health.is_over() {
-            sleep(delay).await;
-            if let Ok(list) = link.member_list().await {
-                self.members.learn(&list, link, &self.names).await;
-            }
-            delay = Duration::from_millis(fastrand::u64(30_000..60_000));
-        }
+    let valid = route.settings.read().await.map_err(unreachable)?;
+    let (readable, reads) = mpsc::unbounded_channel();
+    let mut search = Search {
+        route,
+        options: &valid.options,
+        told: route.members.told(),
+        marks: route.members.marks(),
+        old,
+        overdue,
+        names: FuturesUnordered::new(),
+        stage: Source::Given,
+        candidates: Vec::new(),
+        reserve: Vec::new(),
+        dialled: Vec::new(),
+        trials: recovery.map(FutureExt::boxed).into_iter().collect(),
+        redials: Redials::default(),
+        readable,
+        fallback: None,
+        errors: Vec::new(),
+    };
+    for endpoint in route.settings.endpoints(given, &valid) {
+        search.resolve(endpoint, Source::Given);
     }
-
-    /// Finds a member that serves. `old` is the link in use so far.
-    pub(super) async fn search(&self, given: &Arc<[String]>, old: Option<Link>) -> Result<Link, Status> {
-        // One late answer is no reason to read settings and names again.
-        if let Some(old) = old.as_ref().filter(|old| !old.health.is_over())
-            && let Ok(Ok(())) = timeout(STAGGER, old.serve_read()).await
-        {
-            return Ok(old.clone());
-        }
-        let valid: Arc<Valid> = self.settings.read().await.map_err(unreachable)?;
-        let mut search = Search {
-            route: self,
-            options: &valid.options,
-            told: self.members.told(),
-            marks: self.members.marks(),
-            silent: None,
-            names: FuturesUnordered::new(),
-            stage: Source::Given,
-            candidates: Vec::new(),
-            reserve: Vec::new(),
-            asked: FuturesUnordered::new(),
-            errors: Vec::new(),
-        };
-        for endpoint in self.settings.endpoints(given, &valid) {
-            search.resolve(endpoint, Source::Given);
-        }
-        search.run(old).await
+    if let Some(old) = old {
+        route.members.note_failure(old.at, overdue);
+        search.try_read(old);
     }
+    let best = search.run(reads).await?;
+    if let Best::Serves(link) = &best {
+        route.members.note_success(link.at);
+    }
+    Ok(best)
 }
 
-impl Candidate {
-    /// Connects, and has the member serve a read.
-    async fn dial(&self) -> Result<Link, Status> {
-        let link = Link::connect(self.at, &self.endpoint).await?;
-        link.serve_read().await?;
-        Ok(link)
+/// Returns the old link when its member has answered the overdue requests, or others of their kinds.
+async fn recover(old: &Link, overdue: &[RequestKind]) -> Result<Link, Status> {
+    tokio::select! {
+        biased;
+        () = old.health.until_fit() => {}
+        served = old.serve(overdue) => served?,
     }
-
-    /// Dials again and again while the first try has no outcome, because a balancer may choose another member each time.
-    async fn dial_repeatedly(&self) -> Result<Link, Status> {
-        let mut first = pin!(self.dial());
-        let mut others = FuturesUnordered::new();
-        let mut pause = REDIAL;
-        let mut next = Instant::now() + pause;
-        loop {
-            tokio::select! {
-                biased;
-                outcome = &mut first => return outcome,
-                Some(outcome) = others.next() => if let Ok(link) = outcome {
-                    return Ok(link);
-                },
-                () = sleep_until(next) => {
-                    others.push(self.dial());
-                    pause += pause / 3;
-                    next = Instant::now() + pause;
-                }
-            }
-        }
-    }
+    Ok(old.clone())
 }
 
 impl<'a> Search<'a> {
-    async fn run(mut self, old: Option<Link>) -> Result<Link, Status> {
+    async fn run(mut self, mut reads: mpsc::UnboundedReceiver<Link>) -> Result<Best, Status> {
         let begun = Instant::now();
         let mut next = begun + STAGGER;
-        if let Some(old) = old {
-            self.route.members.note(old.at, false);
-            if old.health.is_leaderless() {
-                // All clients learn at the same time that there is no leader, and most are soon served where they are.
-                next = begun + Duration::from_millis(fastrand::u64(200..1_500));
-            } else if !old.health.is_over() {
-                self.silent = Some(old.at);
-            }
-            if !old.health.is_over() {
-                self.ask_again(old);
-            }
+        if self.old.is_some_and(Link::has_no_leader) {
+            // All clients learn at the same time that there is no leader, and most are soon served where they are.
+            next = begun + Duration::from_millis(fastrand::u64(200..1_500));
         }
         let mut resort = Some(begun + LAST_RESORT);
+        let mut settle = None;
         loop {
             tokio::select! {
+                biased;
+                Some(outcome) = self.trials.next() => match outcome {
+                    Ok(link) => return Ok(Best::Serves(link)),
+                    Err(status) => {
+                        self.errors.push(status);
+                        next = Instant::now();
+                    }
+                },
+                link = self.redials.winner() => return Ok(Best::Serves(link)),
+                Some(link) = reads.recv() => {
+                    settle.get_or_insert(Instant::now() + SETTLE + 4 * begun.elapsed());
+                    self.fall_back_on(link);
+                }
                 Some(resolved) = self.names.next() => {
                     self.add(resolved);
-                    if self.names.is_empty() && self.asked.is_empty() {
+                    if self.names.is_empty() && self.trials.is_empty() {
                         next = Instant::now();
                     }
                 }
@@ -196,30 +184,31 @@ impl<'a> Search<'a> {
                     self.ask_next();
                     next = Instant::now() + STAGGER;
                 }
-                Some(answer) = self.asked.next() => match answer {
-                    Ok(link) => return Ok(link),
-                    Err(status) => {
-                        self.errors.push(status);
-                        next = Instant::now();
-                    }
-                },
                 () = sleep_until(resort.unwrap_or(begun)), if resort.is_some() => {
                     resort = None;
                     self.ask_others();
                 }
-                else => return Err(self.error()),
+                () = sleep_until(settle.unwrap_or(begun)), if settle.is_some() => break,
             }
-            let is_at_the_end = self.names.is_empty() && self.candidates.is_empty() && self.asked.is_empty();
-            if is_at_the_end && resort.take().is_some() {
+            if self.is_at_the_end() && resort.take().is_some() {
                 self.ask_others();
             }
+            if self.is_at_the_end() && reads.is_empty() {
+                break;
+            }
         }
+        self.fallback.take().map(Best::Reads).ok_or_else(|| self.error())
+    }
+
+    fn is_at_the_end(&self) -> bool {
+        self.names.is_empty() && self.candidates.is_empty() && self.trials.is_empty()
     }
 
     fn resolve(&mut self, endpoint: Endpoint, source: Source) {
         let names = &self.route.names;
+        let earlier = if self.marks.is_some() { Earlier::Usable } else { Earlier::Useless };
         let resolved = async move {
-            let found = names.resolve(endpoint.uri()).await;
+            let found = names.resolve(endpoint.uri(), earlier).await;
             (endpoint, source, found)
         };
         self.names.push(resolved.boxed());
@@ -241,46 +230,75 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The old link stays in use if its member serves a read.
-    fn ask_again(&mut self, old: Link) {
-        let members = &self.route.members;
-        let answer = async move {
-            old.serve_read().await?;
-            members.note(old.at, true);
-            Ok(old)
+    /// Finds out whether the old link is at least as good as one that serves only reads.
+    fn try_read(&mut self, old: &'a Link) {
+        if old.health.is_over() || self.overdue.contains(&RequestKind::Read) {
+            return;
+        }
+        let readable = self.readable.clone();
+        let trial = async move {
+            old.serve(&[RequestKind::Read]).await?;
+            let _ = readable.send(old.clone());
+            Err(unreachable("it serves only some kinds of request"))
         };
-        self.asked.push(answer.boxed());
+        self.trials.push(trial.boxed());
+    }
+
+    fn fall_back_on(&mut self, link: Link) {
+        if self.fallback.is_none() || self.old.is_some_and(|old| old.is(&link)) {
+            self.fallback = Some(link);
+        }
     }
 
     fn ask_next(&mut self) {
-        let rank = |candidate: &Candidate| self.route.members.rank(candidate.at);
+        let members = &self.route.members;
+        let rank = |candidate: &Candidate| (candidate.source == Source::Told, members.rank(candidate.at));
         let ranked = self.candidates.iter().enumerate().min_by_key(|(_, candidate)| rank(candidate));
         let Some((best, _)) = ranked else { return };
-        let candidate = self.candidates.swap_remove(best);
-        let is_same = |other: &Candidate| other.at == candidate.at && other.endpoint.uri() == candidate.endpoint.uri();
-        self.candidates.retain(|other| !is_same(other));
+        let Candidate { at, endpoint, source } = self.candidates.swap_remove(best);
+        let place = (at, endpoint.uri().clone());
+        if self.dialled.contains(&place) {
+            return self.ask_next();
+        }
+        if source == Source::Given {
+            self.dialled.push(place);
+        }
+        let mut kinds = members.failed_kinds(at);
+        kinds.extend(self.overdue);
+        kinds.retain(|kind| !matches!(kind, RequestKind::Read | RequestKind::Other));
+        let marks = || self.marks.clone().expect("nothing that was told takes part without them");
+        let dial = Arc::new(Dial {
+            at,
+            endpoint,
+            options: self.options,
+            marks: (source == Source::Told).then(marks),
+            kinds: kinds.into_iter().collect(),
+            token: self.old.and_then(Link::token),
+            readable: self.readable.clone(),
+        });
         // A member that is frozen accepts connections, and has to end them all when it goes on.
-        let delay = (self.silent == Some(candidate.at)).then(|| Duration::from_millis(fastrand::u64(500..1_000)));
-        let members = &self.route.members;
-        let options = self.options;
-        let marks = self.marks.clone();
+        let delay = Duration::from_millis(if self.may_be_frozen(at) { fastrand::u64(500..1_000) } else { 0 });
         let may_be_balanced = !self.told.as_ref().is_some_and(Told::is_direct);
-        let answer = async move {
-            if let Some(delay) = delay {
+        if may_be_balanced {
+            self.redials.add(&dial, Instant::now() + delay);
+        }
+        let trial = async move {
+            if !delay.is_zero() {
                 sleep(delay).await;
             }
-            let asked = async {
-                let link = if may_be_balanced { candidate.dial_repeatedly().await? } else { candidate.dial().await? };
-                if candidate.source == Source::Told {
-                    marks.expect("nothing that was told takes part without them").prove(&link, options).await?;
-                }
-                Ok(link)
-            };
-            let answer = asked.await;
-            members.note(candidate.at, answer.is_ok());
-            answer.map_err(|status| blame_port(status, candidate.endpoint.uri()))
+            let outcome = dial.run().await;
+            if outcome.is_err() {
+                members.note_failure(at, &[]);
+            }
+            outcome.map_err(|status| blame_port(status, dial.endpoint.uri()))
         };
-        self.asked.push(answer.boxed());
+        self.trials.push(trial.boxed());
+    }
+
+    /// Returns whether the old link leads to `at`, and is silent.
+    fn may_be_frozen(&self, at: SocketAddr) -> bool {
+        let is_silent = |old: &Link| !old.health.is_over() && !old.has_no_leader() && self.fallback.is_none();
+        self.old.is_some_and(|old| old.at == at && is_silent(old))
     }
 
     /// Adds what others have told, unless nobody there could prove anything.
@@ -297,7 +315,7 @@ impl<'a> Search<'a> {
     /// The most telling error: that of a member that answers, before that of a connection.
     fn error(self) -> Status {
         let rank = |status: &Status| match Answer::of(status) {
-            Answer::Leaderless | Answer::Serves => 0,
+            Answer::Unavailable | Answer::Serves => 0,
             Answer::Broken => 1,
             Answer::Refuses => 2,
             Answer::Foreign => 3,

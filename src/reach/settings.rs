@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 
-use super::latest::{Latest, Outcome};
+use super::latest::{Earlier, Latest, Outcome};
 use crate::error::{self, explain, explain_tls_options};
 use crate::printable::printable;
 
@@ -51,6 +51,11 @@ impl Settings {
         build_each(given, &valid.options)
     }
 
+    /// Returns the last settings that were valid.
+    pub(super) fn last(&self) -> Option<Arc<Valid>> {
+        self.valid.last()
+    }
+
     /// Returns the settings of now. If these are not valid, for example because a certificate was replaced and its key
     /// was not yet, returns the last ones that were.
     pub(super) async fn read(&self) -> Result<Arc<Valid>, Arc<Error>> {
@@ -68,7 +73,7 @@ impl Settings {
         };
         // Files are read, by the function or for the system's certificates.
         let read = async || spawn_blocking(read).await.unwrap_or_else(|error| Err(io::Error::other(error).into()));
-        match self.valid.get(read).await? {
+        match self.valid.get("reading the connect options", Earlier::Usable, read).await? {
             Outcome::New(valid) => Ok(valid),
             Outcome::Earlier(valid) => {
                 tracing::warn!("the connect options cannot be read or are not valid: the last valid ones are used");

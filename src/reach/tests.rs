@@ -7,14 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use etcd_client::Client;
+use etcd_client::{Client, PutOptions};
 use futures_util::FutureExt as _;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::latest::{Earlier, Outcome};
 use super::link::Link;
-use super::names::Lookup;
-use super::search::Route;
-use super::{Options, Reach};
+use super::names::{Lookup, Names};
+use super::route::Route;
+use super::{LeaseMark, Options, Reach};
+use crate::client::connect::{Purpose, log_in};
+use crate::client::requests::Connected;
 use crate::clock::Moment;
 use crate::testing::Etcd;
 use crate::{Session, connect_options};
@@ -27,7 +31,7 @@ fn addresses(etcd: &Etcd) -> Vec<SocketAddr> {
 
 async fn connect(endpoints: &[&str], lookup: Lookup) -> (Reach, Client) {
     let endpoints = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
-    let reach = Reach::of(Route::new(endpoints, Options::Fixed(connect_options().into()), lookup));
+    let reach = Reach::of(Route::new(endpoints, Options::Fixed(connect_options().into()), lookup).into());
     let client = reach.client(connect_options()).await.expect("without a user, nothing is sent");
     (reach, client)
 }
@@ -45,7 +49,7 @@ async fn put(client: &Client) {
 }
 
 fn link(reach: &Reach) -> Link {
-    let current = reach.current.lock().unwrap().as_ref().expect("a request was sent").outcome.clone();
+    let current = reach.0.current.lock().unwrap().as_ref().expect("a request was sent").outcome.clone();
     let Some(Ok(current)) = current.now_or_never() else { panic!("no member answered") };
     current.link
 }
@@ -120,17 +124,14 @@ async fn earlier_addresses_are_used_with_proof_while_a_name_cannot_be_resolved()
     });
     let (reach, client) = connect(&["etcd.example:2379"], lookup).await;
     put(&client).await;
-    let begun = Instant::now();
-    while reach.route.members.told().is_none() {
-        assert!(begun.elapsed() < LIMIT, "the members are not known");
-        sleep(Duration::from_millis(10)).await;
-    }
+    knows_members(&reach).await;
     fails.store(true, SeqCst);
     link(&reach).health.end();
     assert!(client.kv_client().get("key", None).await.is_err(), "nothing proves that the store is the same");
     fails.store(false, SeqCst);
     put(&client).await;
-    reach.remember_lease(client.lease_client().grant(120, None).await.unwrap().id());
+    let id = client.lease_client().grant(120, None).await.unwrap().id();
+    reach.remember_lease(LeaseMark { id, key: "none".into(), seen: 1 });
     fails.store(true, SeqCst);
     link(&reach).health.end();
     put(&client).await;
@@ -144,4 +145,90 @@ async fn a_missing_port_is_named_if_nobody_answers() {
     let (_, client) = connect(&["etcd.example"], Arc::new(move |_, _| std::future::ready(Ok(vec![at])).boxed())).await;
     let said = crate::Error::from(client.kv_client().get("key", None).await.unwrap_err()).to_string();
     assert!(said.ends_with("; the endpoint names no port: etcd usually listens on 2379"), "{said}");
+}
+
+/// Returns a name server that gives the address of `etcd` after the time in the cell, or fails if that is `None`.
+fn name_server(etcd: &Etcd, delay: &watch::Sender<Option<Duration>>) -> Lookup {
+    let (found, delay) = (addresses(etcd), delay.subscribe());
+    Arc::new(move |_, _| {
+        let (found, delay) = (found.clone(), *delay.borrow());
+        let answer = async move {
+            sleep(delay.ok_or_else(|| io::Error::other("no answer"))?).await;
+            Ok(found)
+        };
+        answer.boxed()
+    })
+}
+
+async fn open(reach: Reach, patience: Option<Duration>) -> crate::Result<Connected> {
+    log_in(reach, "etcd.example".into(), "endpoints", patience, Purpose::Session).await
+}
+
+fn reach(lookup: Lookup) -> Reach {
+    let options = Options::Fixed(connect_options().into());
+    Reach::of(Route::new(vec!["etcd.example:2379".to_owned()], options, lookup).into())
+}
+
+/// The system waits 5 s for a name server that is dead, and then asks the next one.
+#[tokio::test]
+async fn a_session_waits_for_its_first_look_up() {
+    let etcd = Etcd::start().await.unwrap();
+    let delay = watch::Sender::new(Some(Duration::from_millis(5_100)));
+    let (connected, impatient) = tokio::join!(
+        open(reach(name_server(&etcd, &delay)), None),
+        open(reach(name_server(&etcd, &delay)), Some(Duration::from_secs(2))),
+    );
+    delay.send_replace(None);
+    connected.unwrap().client.get("key", None).await.expect("no second look-up is needed");
+    let said = impatient.err().expect("its patience is too short").to_string();
+    assert!(said.ends_with("the DNS look-up of etcd.example takes longer than 2s"), "{said}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_look_up_that_ends_late_serves_the_next_search() {
+    let found = vec![SocketAddr::from(([127, 0, 0, 1], 2379))];
+    let answer = found.clone();
+    let names = Names::new(Arc::new(move |_, _| {
+        sleep(Duration::from_secs(2))
+            .map({
+                let answer = answer.clone();
+                move |()| Ok(answer)
+            })
+            .boxed()
+    }));
+    let endpoint = "http://etcd.example:2379".parse().unwrap();
+    let resolve = async || names.resolve(&endpoint, Earlier::Usable).await.unwrap();
+    assert_eq!(resolve().await, Outcome::New(found.clone()));
+    assert_eq!(resolve().await, Outcome::Earlier(found.clone()));
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(resolve().await, Outcome::New(found.clone()));
+    assert_eq!(resolve().await, Outcome::Earlier(found.clone()));
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(resolve().await, Outcome::Earlier(found), "an old answer says nothing about now");
+}
+
+#[tokio::test]
+async fn the_key_of_a_lease_that_has_ended_is_a_proof_until_it_is_compacted() {
+    let etcd = Etcd::start().await.unwrap();
+    let delay = watch::Sender::new(Some(Duration::ZERO));
+    let (reach, mut client) = connect(&["etcd.example:2379"], name_server(&etcd, &delay)).await;
+    let id = client.lease_grant(120, None).await.unwrap().id();
+    let put = client.put("key", "", Some(PutOptions::new().with_lease(id))).await.unwrap();
+    let seen = put.header().unwrap().revision();
+    reach.remember_lease(LeaseMark { id, key: "key".into(), seen });
+    client.lease_revoke(id).await.unwrap();
+    knows_members(&reach).await;
+    delay.send_replace(None);
+    link(&reach).health.end();
+    client.compact(seen + 1, None).await.expect("the key proves the earlier address");
+    link(&reach).health.end();
+    assert!(client.get("key", None).await.is_err(), "nothing proves that the store is the same");
+}
+
+async fn knows_members(reach: &Reach) {
+    let begun = Instant::now();
+    while reach.0.route.members.told().is_none() {
+        assert!(begun.elapsed() < LIMIT, "the members are not known");
+        sleep(Duration::from_millis(10)).await;
+    }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::unanswered::Complaint;
 use crate::error::{Error, code};
 use crate::sync::lock;
 
@@ -61,6 +62,19 @@ impl RenewalFailure {
             "renewals are failing: {reason}; unless one succeeds, all locks and leaderships are lost in {left:.1?}"
         );
     }
+}
+
+/// Warns that a member has been failing for long, and that no other one does better.
+pub(super) fn no_way(member: &str, Complaint { kinds, refusal }: &Complaint) {
+    let kinds: Vec<_> = kinds.iter().map(|kind| kind.plural()).collect();
+    let kinds = kinds.join(" and ");
+    let reason = refusal.as_deref().unwrap_or("no answer");
+    tracing::warn!("cut off from etcd: {kinds} fail at {member} ({reason}), and no other member serves them");
+}
+
+/// Ends the warning of [`no_way`].
+pub(super) fn way_is_back() {
+    tracing::info!("etcd serves again");
 }
 
 fn at(endpoints: &str, reason: &str) -> String {

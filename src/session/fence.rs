@@ -11,9 +11,11 @@ use super::core::Core;
 use super::lease::Lease;
 use super::watch::Watcher;
 use crate::client::kv::Kv;
+use crate::client::requests::Requests;
 use crate::engine::messages::{Notice, fence_proves_rewind};
 use crate::error::CallError;
 use crate::name::{self, Key, Revision};
+use crate::reach::LeaseMark;
 use etcd_client::{PutOptions, TxnOp};
 
 impl Core {
@@ -45,6 +47,15 @@ impl Core {
 
     fn fence_put(&self, lease: i64) -> (String, &str, PutOptions) {
         (self.fence_key(lease), &self.fence_value, PutOptions::new().with_lease(lease))
+    }
+
+    /// Tells the session's connections, and those of `renewing`, that the lease was alive at the revision `seen`. So they can
+    /// recognise this store at another address.
+    pub(super) fn remember_lease(&self, renewing: &Requests, lease: &Lease, seen: Revision) {
+        for reach in [&renewing.reach, &self.reach].into_iter().flatten() {
+            let key = self.fence_key(lease.id).into();
+            reach.remember_lease(LeaseMark { id: lease.id, key, seen: seen.max(lease.fence()) });
+        }
     }
 
     /// Watches the fence key of a new lease, and no longer that of the last one.

@@ -196,9 +196,7 @@ impl Renewer {
         if let Some((dir, file)) = core.lease_dir.as_ref().zip(file) {
             dir.attach(file, &lease).await;
         }
-        for reach in [&self.requests.reach, &core.requests.reach].into_iter().flatten() {
-            reach.remember_lease(id);
-        }
+        core.remember_lease(&self.requests, &lease, 0);
         if lease.ttl > core.ttl {
             tracing::info!(asked = ?core.ttl, granted = ?lease.ttl, "etcd raised the TTL to its minimum");
         }

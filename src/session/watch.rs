@@ -191,6 +191,16 @@ impl Watches {
         lock(&self.state)
     }
 
+    /// Returns whether the session waits for the deletion of a key, other than its fence key.
+    fn has_waiter(&self) -> bool {
+        let state = self.lock();
+        let is_fence = |key: &Key| state.fence_watch.as_ref().is_some_and(|(fence, _)| fence == key);
+        state
+            .watches
+            .iter()
+            .any(|(key, watch)| watch.scope == Scope::Key && !watch.watchers.is_empty() && !is_fence(key))
+    }
+
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.
     pub(crate) fn next_tidy(&self, now: Instant) -> Option<Instant> {
         self.lock().idle.front().map(|(since, _)| *since + LINGER).filter(|at| *at > now)

@@ -7,6 +7,7 @@ mod certificates;
 mod conformance;
 mod dropped;
 mod errors;
+mod failing_members;
 mod fake;
 mod grpc_proxy;
 mod logins;

@@ -38,7 +38,6 @@ async fn lives(session: &Session, time: Duration) -> TestResult<u32> {
 #[tokio::test]
 async fn answers_that_take_up_to_half_of_the_ttl_lose_no_lease() -> TestResult {
     on_etcd(async |world: &World| {
-        // The connection itself ends if a ping takes 2 s.
         let ttl = Duration::from_secs(3);
         let detour = world.detour()?;
         for share in [0.2, 0.4, 0.5] {

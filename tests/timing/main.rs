@@ -7,6 +7,7 @@ mod common;
 mod replicas;
 
 mod fake_cost;
+mod half_working;
 mod hanging;
 mod large_fleet;
 mod latency;

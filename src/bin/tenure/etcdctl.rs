@@ -36,7 +36,7 @@ const HARMLESS: [&str; 6] = [
 const PING_PERIOD: Duration = Duration::from_secs(5);
 
 /// The time for the answer to a ping, as in [`tenure::connect_options`].
-const PING_LIMIT: Duration = Duration::from_secs(2);
+const PING_LIMIT: Duration = Duration::from_secs(6);
 
 /// What the variables say.
 #[derive(Clone, Debug, Default)]

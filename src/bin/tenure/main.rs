@@ -73,7 +73,11 @@ fn run(common: &mut Common, action: Action, matches: &ArgMatches, output: Output
         // Asks for the password before signals are handled, so that Ctrl-C still works.
         connect::find_password(common)?;
     }
-    runtime::start()?.block_on(log::beside(output, dispatch(common, action, output)))
+    // Its screen shows when etcd is away, and a printed warning would garble it.
+    let has_screen = matches!(action, Action::Top(_));
+    let work = dispatch(common, action, output);
+    let runtime = runtime::start()?;
+    if has_screen { runtime.block_on(work) } else { runtime.block_on(log::beside(output, work)) }
 }
 
 async fn dispatch(common: &Common, action: Action, output: Output) -> Result<Exit, Failure> {

@@ -13,12 +13,11 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use super::Renewer;
-use crate::client::connect::{Target, log_in};
+use crate::client::connect::{Purpose, Target, log_in};
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::session::core::Core;
 use crate::session::lease::Lease;
-use etcd_client::ConnectOptions;
 
 /// The option's name in errors.
 const OPTION: &str = "isolated";
@@ -85,12 +84,10 @@ impl Isolation {
     }
 
     async fn open(self, core: Arc<Core>, patience: Option<Duration>) -> Result<(Renewer, Arc<Lease>)> {
-        // A renewal has little time for each attempt. The renewer logs in by itself, and lets a slow login go on.
-        let change = |options: ConnectOptions| options.with_auto_token_refresh(false);
         let connected = match (self, &core.requests.reach) {
-            (Self::To(target), _) => target.connect(OPTION, patience, change).await?,
+            (Self::To(target), _) => target.connect(OPTION, patience, Purpose::Renewals).await?,
             (Self::Beside, Some(reach)) => {
-                log_in(reach.beside(), core.requests.endpoints.clone(), OPTION, patience, change).await?
+                log_in(reach.beside(), core.requests.endpoints.clone(), OPTION, patience, Purpose::Renewals).await?
             }
             (Self::Beside, None) => {
                 let reason = "the endpoints of the session's client are not known: name them with `isolated`";

@@ -2,7 +2,7 @@
 //!
 //! 1. One task reads the stream and never waits for anything else. At most 32 requests are unanswered.
 //! 2. If the stream is silent for one TTL, a test shows whether it still follows the cluster. If not, it is closed and
-//!    opened again.
+//!    opened again. While the session waits for a lock, others may wait behind it, and the test comes twice as often.
 //! 3. After each break of the stream, a read shows whether etcd's history was rewound. If it was, the stream is opened
 //!    once more, because a proxy may have kept it open and may wait for future revisions.
 //! 4. If etcd refuses a watch, only its watchers are affected. A missing permission counts only with a fresh
@@ -166,7 +166,9 @@ impl Stream {
                 return why;
             }
             let next = core.watches.next_tidy(now);
-            let silent = self.heard + core.ttl;
+            // To look for a waiter takes time, so a busy stream does not.
+            let earliest = self.heard + core.ttl / 2;
+            let silent = if now < earliest { earliest } else { self.too_silent(core) };
             tokio::select! {
                 biased;
                 message = self.responses.message() => match message {
@@ -182,6 +184,7 @@ impl Stream {
                 () = core.watches.wake.notified() => {}
                 () = sleep_until(next.unwrap_or(silent)), if next.is_some() => {}
                 () = sleep_until(silent), if floor.is_none() => match self.probe {
+                    _ if now < earliest => {}
                     Probe::Idle => floor.set(Some(timeout(core.call_limit, core.revision()))),
                     Probe::Sent { .. } => return "a silent stream did not answer".to_owned(),
                 },
@@ -194,6 +197,12 @@ impl Stream {
                 }
             }
         }
+    }
+
+    /// Returns when the stream has been silent for long enough to test it, or to give up its test.
+    fn too_silent(&self, core: &Core) -> Instant {
+        let is_awaited = matches!(self.probe, Probe::Idle) && core.watches.has_waiter();
+        self.heard + if is_awaited { core.ttl / 2 } else { core.ttl }
     }
 
     /// Sends the waiting requests, until too many are unanswered.

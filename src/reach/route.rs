@@ -1,0 +1,54 @@
+//! What the connections to one cluster share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::given::Given;
+use super::link::Link;
+use super::login::Login;
+use super::members::KnownMembers;
+use super::names::{Lookup, Names};
+use super::settings::{Options, Settings};
+
+/// All that a search needs to know.
+pub(super) struct Route {
+    pub(super) given: Given,
+    pub(super) settings: Settings,
+    pub(super) members: KnownMembers,
+    pub(super) login: Login,
+    pub(super) names: Names,
+}
+
+impl Route {
+    pub(super) fn new(endpoints: Vec<String>, options: Options, lookup: Lookup) -> Self {
+        let endpoints: Arc<[String]> = endpoints.into();
+        Self {
+            given: Given::new(endpoints.clone()),
+            settings: Settings::new(endpoints, options),
+            members: KnownMembers::default(),
+            login: Login::default(),
+            names: Names::new(lookup),
+        }
+    }
+
+    /// Waits until the name of some endpoint has an address, or none has. Fails if that takes longer than `limit`.
+    pub(super) async fn look_up(&self, limit: Duration) -> Result<(), String> {
+        let Some(valid) = self.settings.last() else { return Ok(()) };
+        self.names.prepare(&self.settings.endpoints(&self.given.endpoints(), &valid), limit).await
+    }
+
+    /// Learns from time to time where the members are, for a later search.
+    pub(super) async fn follow(&self, link: &Link) {
+        // A program that ends at once needs no list.
+        let mut delay = Duration::from_millis(fastrand::u64(500..1_500));
+        while !link.health.is_over() {
+            sleep(delay).await;
+            if let Ok(list) = link.member_list().await {
+                self.members.learn(&list, link, &self.names).await;
+            }
+            delay = Duration::from_millis(fastrand::u64(30_000..60_000));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What a client does and says when its member fails, and that it stays if moving does not help. `timing/half_working.rs` has the
+//! table of all that can fail.
+
+use std::time::Duration;
+
+use crate::common::log::Log;
+use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
+use crate::common::proxy::Mode;
+use crate::common::{LONG, TestResult, World, soon, until};
+use tenure::testing::Etcd;
+use tenure::{Observation, Session, SessionBuilder, Viewer};
+use tokio_stream::StreamExt as _;
+
+/// Returns two ways, and what `connect` makes of them while only the first one works.
+async fn on_the_first_of_two<T>(
+    etcd: &Etcd,
+    connect: impl AsyncFn([&str; 2]) -> TestResult<T>,
+) -> TestResult<(Mesh, Mesh, T)> {
+    let (first, second) = (Mesh::start(&etcd.endpoints()[0]).await?, Mesh::start(&etcd.endpoints()[0]).await?);
+    second.suffer(Sickness { kinds: vec![Requests::Reads], symptom: Symptom::Silence });
+    let connected = connect([&first.endpoint, &second.endpoint]).await?;
+    second.suffer(Sickness::default());
+    Ok((first, second, connected))
+}
+
+#[tokio::test]
+async fn an_observer_moves_from_a_member_whose_watches_are_silent() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let observe = async |endpoints: [&str; 2]| {
+        let session = SessionBuilder::connect(endpoints).ttl(Duration::from_secs(3)).patience(LONG).open().await?;
+        let mut seen = session.election("name").observe().await?;
+        seen.next().await.ok_or("nobody leads")??;
+        Ok(seen)
+    };
+    let (first, _second, mut seen) = on_the_first_of_two(&etcd, observe).await?;
+    first.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::Silence });
+    let _term = etcd.session(LONG).await?.election("name").campaign("").await?;
+    assert!(matches!(soon("the leader is seen", seen.next()).await, Some(Ok(Observation::Leader(_)))));
+    Ok(())
+}
+
+/// The first way serves a read long before the second one does.
+#[tokio::test]
+async fn a_member_that_has_just_failed_is_not_chosen_again_for_a_read() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let first = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let second = world.detour()?;
+    second.link.set(Mode::Freeze);
+    let endpoints = [&first.endpoint, &second.endpoint];
+    let mut client = tenure::connect_client(endpoints, || Ok(tenure::connect_options())).await?;
+    client.get("key", None).await?;
+    second.link.set(Mode::LateAnswers(Duration::from_millis(400)));
+    first.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::TimedOut });
+    until("it has moved", async || client.clone().put("key", "", None).await.is_ok()).await;
+
+    let connections = second.connections();
+    second.link.reset().await;
+    second.link.set(Mode::LateAnswers(Duration::from_millis(400)));
+    until("it has connected again", async || client.clone().get("key", None).await.is_ok()).await;
+    assert!(second.connections() > connections);
+    client.put("key", "", None).await?;
+    Ok(())
+}
+
+/// Returns the lines of the log that contain `text`.
+fn lines(log: &Log, text: &str) -> Vec<String> {
+    let log = String::from_utf8_lossy(&log.0.lock().unwrap()).into_owned();
+    log.lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn a_session_without_a_working_way_warns_once_and_keeps_its_lease() -> TestResult {
+    let log = Log::default();
+    let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
+    let etcd = Etcd::start().await?;
+    let way = Mesh::start(&etcd.endpoints()[0]).await?;
+    let session = Session::connect(&way.endpoint).await?;
+    let kept = session.mutex("kept").lock().await?;
+    let released = session.mutex("released").lock().await?;
+    way.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::TimedOut });
+    drop(released);
+    let deadline = kept.deadline();
+    until("it warns", async || !lines(&log, "WARN").is_empty()).await;
+    until("the lease would have ended", async || deadline.has_passed()).await;
+    assert!(kept.is_valid());
+
+    way.suffer(Sickness::default());
+    soon("the release", session.mutex("released").lock()).await?.unlock().await?;
+    let warnings = lines(&log, "WARN");
+    let said = format!("writes fail at {} (etcdserver: request timed out)", way.endpoint);
+    assert!(matches!(&warnings[..], [warning] if warning.contains(&said)), "{warnings:#?}");
+    assert_eq!(lines(&log, "etcd serves again").len(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
+    let log = Log::default();
+    let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
+    let etcd = Etcd::start().await?;
+    let viewer = Viewer::new(tenure::connect_client(etcd.endpoints(), || Ok(tenure::connect_options())).await?);
+    let mut seen = viewer.observe("name").await?;
+    seen.next().await.ok_or("nobody leads")??;
+    etcd.kill(0)?;
+    let said = format!("cut off from etcd: reads fail at {}", etcd.endpoints()[0]);
+    until("it says so", async || !lines(&log, &said).is_empty()).await;
+    etcd.restart(0).await?;
+    until("it is back", async || !lines(&log, "etcd serves again").is_empty()).await;
+    assert_eq!(lines(&log, "WARN").len(), 1);
+    Ok(())
+}
+
+/// The first slow answer of each kind causes a search, which finds nobody faster. A connection's pings are slow, too.
+#[tokio::test]
+async fn a_session_stays_where_it_is_if_all_ways_are_slow() -> TestResult {
+    const LATE: Duration = Duration::from_millis(2_500);
+    let world = World::on(Etcd::start().await?).await?;
+    let ways = [world.detour()?, world.detour()?, world.detour()?];
+    let endpoints = ways.each_ref().map(|way| &*way.endpoint);
+    // It renews so seldom that the connection is silent for long enough to be pinged.
+    let session = SessionBuilder::connect(endpoints).ttl(Duration::from_secs(40)).open().await?;
+    let guard = session.mutex("name").lock().await?;
+    let streams = async || world.metric("grpc_server_started_total", "grpc_method=\"LeaseKeepAlive\"").await;
+    let connections = || ways.iter().map(|way| way.connections()).sum::<usize>();
+    world.settled_requests(2.0).await;
+    let opening = connections();
+    for way in &ways {
+        way.link.set(Mode::LateAnswers(LATE));
+    }
+    let renewed = async || {
+        let deadline = guard.deadline();
+        until("a renewal", async || guard.deadline() > deadline).await;
+    };
+    until("it looks for a faster way", async || connections() > opening).await;
+    renewed().await;
+    let before = (connections(), streams().await);
+    renewed().await;
+    renewed().await;
+    assert_eq!((connections(), streams().await), before);
+    Ok(())
+}
