@@ -51,6 +51,11 @@ impl Moment {
         self.0.saturating_sub(earlier.0)
     }
 
+    /// The instant so long before this one, or the start of the clock.
+    pub(crate) fn before(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration))
+    }
+
     pub(crate) fn from_nanos(nanos: u64) -> Self {
         Self(Duration::from_nanos(nanos))
     }

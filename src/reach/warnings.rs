@@ -13,6 +13,9 @@ use crate::sync::lock;
 /// How long a session may take to open before it says why.
 const QUIET: Duration = Duration::from_secs(1);
 
+const UNRENEWED: &str = "it answers, but does not renew the lease (etcd's grpc-proxy does so if authentication is on, or if \
+                         one member hangs: connect to the members directly)";
+
 /// Warns once while a session with patience waits for etcd: after a second, or as soon as a setting seems to be wrong.
 pub(crate) struct Opening {
     reason: watch::Sender<OpeningFailure>,
@@ -45,19 +48,39 @@ impl Opening {
     }
 }
 
-/// Why the last renewal of a lease has failed. `None` if it has succeeded, or has no answer yet.
+/// Why the renewals of a lease fail, as far as that is known.
 #[derive(Default)]
-pub(crate) struct RenewalFailure(Mutex<Option<String>>);
+pub(crate) struct RenewalFailure(Mutex<RenewalReasons>);
+
+/// What has happened since the last renewal that succeeded.
+#[derive(Default)]
+struct RenewalReasons {
+    /// Why the last stream broke.
+    broken: Option<String>,
+    /// etcd has said that the lease has less than its TTL left, after it was asked to renew it.
+    is_unrenewed: bool,
+}
 
 impl RenewalFailure {
-    pub(crate) fn set(&self, reason: Option<String>) {
-        *lock(&self.0) = reason;
+    pub(crate) fn set(&self, reason: String) {
+        lock(&self.0).broken = Some(reason);
+    }
+
+    pub(crate) fn set_unrenewed(&self) {
+        lock(&self.0).is_unrenewed = true;
+    }
+
+    pub(crate) fn clear(&self) {
+        *lock(&self.0) = RenewalReasons::default();
     }
 
     /// Warns that the lease is in jeopardy, with the time that is `left` until its deadline.
     pub(crate) fn warn(&self, endpoints: &str, left: Duration) {
-        let reason = lock(&self.0).clone();
-        let reason = at(endpoints, reason.as_deref().unwrap_or("no answer, or this process was paused"));
+        let reason = match &*lock(&self.0) {
+            RenewalReasons { is_unrenewed: true, .. } => at(endpoints, UNRENEWED),
+            RenewalReasons { broken: Some(reason), .. } => at(endpoints, reason),
+            RenewalReasons { .. } => at(endpoints, "no answer, or this process was paused"),
+        };
         tracing::warn!(
             "renewals are failing: {reason}; unless one succeeds, all locks and leaderships are lost in {left:.1?}"
         );

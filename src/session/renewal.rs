@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
+use self::streams::Renewals;
 use super::close::close;
 use super::core::{Core, Phase};
 use super::health::Health;
@@ -51,11 +52,12 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
     let core = &renewer.core;
     loop {
         let failure = RenewalFailure::default();
+        let renewals = Renewals { core, requests: &renewer.requests, lease: &lease, failure: &failure };
         let loss = tokio::select! {
             biased;
             () = core.closing.cancelled() => Loss::Closed,
             loss = watchdog(renewer, &lease, &failure) => loss,
-            loss = streams::renew(core, &renewer.requests, &lease, &failure) => loss,
+            loss = renewals.run() => loss,
         };
         lease.end(loss);
         core.check_lease();

@@ -4,8 +4,11 @@
 use std::time::Duration;
 
 use crate::common::grpc_proxy::GrpcProxy;
+use crate::common::log::Log;
+use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::{LONG, TestResult, World, on_etcd, soon, until, waits};
 use tenure::etcd_client::Client;
+use tenure::testing::Etcd;
 use tenure::{Loss, Observation, Session};
 use tokio_stream::StreamExt;
 
@@ -121,4 +124,34 @@ async fn a_hold_outlives_its_ttl() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// If the proxy gets no answer to its own renewal for 6 s, it answers with the seconds that remain. After a restart of the proxy,
+/// that is the first reply of a stream.
+#[tokio::test]
+async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult {
+    const TTL: Duration = Duration::from_secs(20);
+    let log = Log::default();
+    let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
+    let world = World::on(Etcd::start().await?).await?;
+    let member = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    member.suffer(Sickness { kinds: vec![Requests::Renewals], symptom: Symptom::Silence });
+    let members = [member.endpoint.clone()];
+    let lasting = GrpcProxy::start(&members, world.etcd.dir()).await?;
+    let mut restarted = GrpcProxy::start(&members, world.etcd.dir()).await?;
+    let sessions = [session(&lasting, TTL).await?, session(&restarted, TTL).await?];
+    restarted.restart(&members, world.etcd.dir(), Duration::from_secs(2)).await?;
+
+    let are_in_jeopardy = async || {
+        for session in &sessions {
+            let lives = world.client().lease_time_to_live(session.lease_id(), None).await.expect("etcd answers").ttl();
+            let believed = session.deadline().remaining();
+            assert!(believed.as_secs().cast_signed() <= lives.max(0), "{believed:?} instead of {lives} s");
+        }
+        sessions.iter().all(|session| !session.health().borrow().is_safe())
+    };
+    until("both sessions know", are_in_jeopardy).await;
+    let log = String::from_utf8(log.0.lock().unwrap().clone())?;
+    assert_eq!(log.matches("does not renew the lease (etcd's grpc-proxy").count(), 2, "{log}");
+    Ok(())
 }

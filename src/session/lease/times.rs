@@ -10,6 +10,12 @@ pub(crate) fn deadline(sent: Moment, ttl: Duration) -> Moment {
     sent + (ttl - ttl / 50)
 }
 
+/// Returns when a renewal would have been sent that proves as much as etcd's word that the lease lives for the time `stated`, in
+/// answer to a request that was `sent` then.
+pub(crate) fn renewed(sent: Moment, stated: Duration, ttl: Duration) -> Moment {
+    sent.before(ttl.saturating_sub(stated))
+}
+
 /// Returns when renewals count as failing: two thirds of the TTL after the last acknowledged one was sent.
 pub(crate) fn jeopardy(sent: Moment, ttl: Duration) -> Moment {
     sent + ttl * 2 / 3
@@ -26,7 +32,7 @@ pub(crate) fn interval(ttl: Duration, answered: bool) -> Duration {
 /// keeps the lease. The second one can meet the same member as the first, hence the third.
 pub(crate) fn silence(sent: Moment, ttl: Duration, streams: usize) -> Option<Moment> {
     match streams {
-        0 | 1 => Some(sent + ttl / 3),
+        0 | 1 => Some(sent + ttl * 3 / 10),
         2 => Some(sent + ttl / 2),
         _ => None,
     }
@@ -56,6 +62,12 @@ mod tests {
     #[test]
     fn the_deadline_counts_from_the_send_and_keeps_a_margin() {
         assert_eq!(deadline(at(1_000), TTL), at(10_800));
+    }
+
+    #[test]
+    fn a_reply_proves_only_the_time_that_it_states() {
+        let proved = |seconds| deadline(renewed(at(60_000), Duration::from_secs(seconds), TTL), TTL);
+        assert_eq!([3, 10, 11].map(proved), [62_800, 69_800, 69_800].map(at));
     }
 
     /// It may begin just before a renewal, and a new connection takes time.

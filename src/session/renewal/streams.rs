@@ -3,10 +3,15 @@
 //! 1. The time of a lease counts from the sending of a renewal. etcd answers the renewals of a stream in their order, so a
 //!    reply acknowledges the oldest one that has none, however late it comes. Only behind `grpc-proxy`, one renewal of the
 //!    proxy's answers all that it was asked.
-//! 2. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
-//! 3. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
+//! 2. A reply proves only the TTL that it states. If `grpc-proxy` cannot renew the lease, it states the seconds that remain.
+//! 3. etcd-client hides what the first reply of a stream states, so that reply proves nothing. A second renewal follows it at
+//!    once. If that takes long, the session asks etcd how long the lease lives.
+//! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
+//! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
 
 use std::collections::VecDeque;
+use std::future::pending;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, select_all};
 use tokio::time::{sleep, timeout};
@@ -21,7 +26,11 @@ use crate::session::health::Health;
 use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_LIMIT};
 use crate::{retry, telemetry};
-use etcd_client::Error;
+use etcd_client::{Error, ResponseHeader};
+
+/// When a new stream has proved nothing for this long, etcd is asked how long the lease lives. It tells whole seconds and drops
+/// the rest, so the question is worth most shortly before a second has passed.
+const UNPROVEN: Duration = Duration::from_millis(750);
 
 /// Why a stream has ended.
 enum StreamEnd {
@@ -35,117 +44,168 @@ enum StreamEnd {
     },
 }
 
-/// Renews a lease until it is lost.
-pub(super) async fn renew(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> Loss {
-    let mut pauses = retry::delays_up_to(times::pause(lease.ttl));
-    let mut streams = vec![stream(core, requests, lease, failure).boxed()];
-    loop {
-        let silence = times::silence(lease.sent(), lease.ttl, streams.len());
-        let left = silence.map_or(lease.ttl, |silence| silence.since(Moment::now()));
-        let ended = tokio::select! {
-            (end, index, _) = select_all(&mut streams) => {
-                drop(streams.swap_remove(index));
-                Some(end)
+/// The renewals of one lease.
+pub(super) struct Renewals<'a> {
+    pub(super) core: &'a Core,
+    pub(super) requests: &'a Requests,
+    pub(super) lease: &'a Lease,
+    pub(super) failure: &'a RenewalFailure,
+}
+
+impl Renewals<'_> {
+    /// Renews the lease until it is lost.
+    pub(super) async fn run(&self) -> Loss {
+        let lease = self.lease;
+        let mut pauses = retry::delays_up_to(times::pause(lease.ttl));
+        let mut streams: Vec<BoxFuture<'_, StreamEnd>> = Vec::new();
+        loop {
+            if needs_another(lease, streams.len()) {
+                streams.push(self.stream().boxed());
             }
-            () = nap(left) => None,
-        };
-        match ended {
-            Some(StreamEnd::Lost(loss)) => return loss,
-            Some(StreamEnd::Broken { why, renewed }) => {
-                telemetry::renewal_failed();
-                tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
-                failure.set(Some(why));
-                if renewed {
-                    pauses.reset();
-                } else if !needs_another(lease, streams.len()) {
-                    continue;
-                }
-                let pause = pauses.next();
-                let again: BoxFuture<'_, StreamEnd> = Box::pin(async move {
-                    sleep(pause).await;
-                    stream(core, requests, lease, failure).await
-                });
-                streams.push(again);
+            let silence = times::silence(lease.sent(), lease.ttl, streams.len());
+            let left = silence.map_or(lease.ttl, |silence| silence.since(Moment::now()));
+            let (end, index, _) = tokio::select! {
+                ended = select_all(&mut streams) => ended,
+                () = nap(left) => continue,
+            };
+            drop(streams.swap_remove(index));
+            let (why, renewed) = match end {
+                StreamEnd::Lost(loss) => return loss,
+                StreamEnd::Overtaken => continue,
+                StreamEnd::Broken { why, renewed } => (why, renewed),
+            };
+            telemetry::renewal_failed();
+            tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
+            self.failure.set(why);
+            if renewed {
+                pauses.reset();
+            } else if !needs_another(lease, streams.len()) {
+                continue;
             }
-            Some(StreamEnd::Overtaken) => {}
-            None if needs_another(lease, streams.len()) => streams.push(stream(core, requests, lease, failure).boxed()),
-            None => {}
+            let pause = pauses.next();
+            streams.push(sleep(pause).then(|()| self.stream()).boxed());
         }
+    }
+
+    async fn stream(&self) -> StreamEnd {
+        let opened = Moment::now();
+        let asking = async {
+            sleep(UNPROVEN).await;
+            if self.lease.sent() < opened {
+                self.ask_time_to_live().await;
+            }
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            end = self.renew() => end,
+            never = asking => never,
+        }
+    }
+
+    async fn renew(&self) -> StreamEnd {
+        let Self { core, requests, lease, .. } = *self;
+        let mut client = requests.client.lease_client();
+        // Returns with the first reply.
+        let opened = timeout(times::patience(lease.ttl), client.keep_alive(lease.id)).await;
+        let (mut renewals, mut replies) = match opened {
+            Err(_) => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
+            Ok(Err(error)) => return self.broken(error, false).await,
+            Ok(Ok(stream)) => stream,
+        };
+        // Sessions that were opened in the same second, or lost their connections in it, renew at different times from then on.
+        let mut share = fastrand::f64();
+        let mut unanswered = VecDeque::new();
+        loop {
+            let last = Moment::now();
+            unanswered.push_back(last);
+            if let Err(error) = renewals.keep_alive().await {
+                return self.broken(error, true).await;
+            }
+            loop {
+                if lease.sent() > *unanswered.front().unwrap_or(&last) {
+                    return StreamEnd::Overtaken;
+                }
+                let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
+                let reply = tokio::select! {
+                    reply = replies.message() => reply,
+                    () = nap(due.since(Moment::now())) => if Moment::now() < due { continue } else { break },
+                    () = core.renew_now.notified(), if unanswered.is_empty() => break,
+                };
+                let reply = match reply {
+                    Err(error) => return self.broken(error, true).await,
+                    Ok(None) => return StreamEnd::Broken { why: "the stream ended".to_owned(), renewed: true },
+                    Ok(Some(reply)) if reply.ttl() <= 0 => return StreamEnd::Lost(Loss::Revoked),
+                    Ok(Some(reply)) => reply,
+                };
+                let Some(sent) = unanswered.pop_front() else {
+                    return StreamEnd::Broken { why: "more replies than renewals".to_owned(), renewed: true };
+                };
+                let stated = Duration::from_secs(reply.ttl().unsigned_abs());
+                if stated < lease.ttl {
+                    self.failure.set_unrenewed();
+                } else {
+                    telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
+                    self.failure.clear();
+                }
+                self.lives(sent, stated, reply.header());
+            }
+            share = 1.0;
+        }
+    }
+
+    async fn ask_time_to_live(&self) {
+        let sent = Moment::now();
+        let Ok(reply) = self.requests.client.lease_client().time_to_live(self.lease.id, None).await else { return };
+        let stated = Duration::from_secs(u64::try_from(reply.ttl()).unwrap_or(0));
+        // A leader that is just stepping down says that the lease lives for ever.
+        if stated.is_zero() || stated > self.lease.ttl {
+            return;
+        }
+        // The stream has sent a renewal less than a second ago.
+        if stated + Duration::from_secs(1) < self.lease.ttl {
+            self.failure.set_unrenewed();
+        }
+        self.lives(sent, stated, reply.header());
+    }
+
+    /// Accounts for etcd's word that the lease lives for the time `stated`, in answer to a request that was `sent` then.
+    fn lives(&self, sent: Moment, stated: Duration, header: Option<&ResponseHeader>) {
+        let Self { core, requests, lease, .. } = *self;
+        let renewed = times::renewed(sent, stated, lease.ttl);
+        if renewed > lease.sent() {
+            lease.renewed(renewed);
+        }
+        if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {
+            core.set_health(Health::Safe);
+        }
+        core.remember_lease(requests, lease, header.map_or(0, ResponseHeader::revision));
+    }
+
+    async fn broken(&self, error: Error, renewed: bool) -> StreamEnd {
+        let Self { core, requests, lease, .. } = *self;
+        match verdict(&error) {
+            Verdict::NoLease => return StreamEnd::Lost(why_unknown(core, lease).await),
+            Verdict::Reauthenticate => {
+                // One member may not answer. Another one can still renew the lease. A slow login goes on meanwhile.
+                let requests = requests.clone();
+                let login = tokio::spawn(async move { requests.reauthenticate().await });
+                let _ = timeout(lease.deadline().remaining() / 3, login).await;
+            }
+            // Another attempt may pass: an operator can give the permission back.
+            Verdict::Never if lease.refused() => {
+                let left = lease.deadline().remaining();
+                tracing::warn!(lease = lease.id, error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
+            }
+            _ => {}
+        }
+        StreamEnd::Broken { why: explain(&error), renewed }
     }
 }
 
 /// Returns whether so many streams are too few, because they have been silent for too long.
 fn needs_another(lease: &Lease, streams: usize) -> bool {
     streams == 0 || times::silence(lease.sent(), lease.ttl, streams).is_some_and(|silence| silence <= Moment::now())
-}
-
-async fn stream(core: &Core, requests: &Requests, lease: &Lease, failure: &RenewalFailure) -> StreamEnd {
-    let mut client = requests.client.lease_client();
-    let mut last = Moment::now();
-    let mut unanswered = VecDeque::from([last]);
-    // Returns with the first reply.
-    let opened = timeout(times::patience(lease.ttl), client.keep_alive(lease.id)).await;
-    let (mut renewals, mut replies) = match opened {
-        Err(_) => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
-        Ok(Err(error)) => return broken(core, requests, lease, error, false).await,
-        Ok(Ok(stream)) => stream,
-    };
-    // Sessions that were opened in the same second, or lost their connections in it, renew at different times from then on.
-    let mut share = fastrand::f64();
-    loop {
-        let Some(sent) = unanswered.pop_front() else {
-            return StreamEnd::Broken { why: "more replies than renewals".to_owned(), renewed: true };
-        };
-        telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
-        lease.renewed(sent);
-        failure.set(None);
-        if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {
-            core.set_health(Health::Safe);
-        }
-        loop {
-            if lease.sent() > *unanswered.front().unwrap_or(&sent) {
-                return StreamEnd::Overtaken;
-            }
-            let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
-            tokio::select! {
-                reply = replies.message() => match reply {
-                    Err(error) => return broken(core, requests, lease, error, true).await,
-                    Ok(None) => return StreamEnd::Broken { why: "the stream ended".to_owned(), renewed: true },
-                    Ok(Some(reply)) if reply.ttl() <= 0 => return StreamEnd::Lost(Loss::Revoked),
-                    Ok(Some(_)) => break,
-                },
-                () = nap(due.since(Moment::now())) => if Moment::now() < due {
-                    continue;
-                },
-                () = core.renew_now.notified(), if unanswered.is_empty() => {}
-            }
-            last = Moment::now();
-            share = 1.0;
-            unanswered.push_back(last);
-            if let Err(error) = renewals.keep_alive().await {
-                return broken(core, requests, lease, error, true).await;
-            }
-        }
-    }
-}
-
-async fn broken(core: &Core, requests: &Requests, lease: &Lease, error: Error, renewed: bool) -> StreamEnd {
-    match verdict(&error) {
-        Verdict::NoLease => return StreamEnd::Lost(why_unknown(core, lease).await),
-        Verdict::Reauthenticate => {
-            // One member may not answer. Another one can still renew the lease. A slow login goes on meanwhile.
-            let requests = requests.clone();
-            let login = tokio::spawn(async move { requests.reauthenticate().await });
-            let _ = timeout(lease.deadline().remaining() / 3, login).await;
-        }
-        // Another attempt may pass: an operator can give the permission back.
-        Verdict::Never if lease.refused() => {
-            let left = lease.deadline().remaining();
-            tracing::warn!(lease = lease.id, error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
-        }
-        _ => {}
-    }
-    StreamEnd::Broken { why: explain(&error), renewed }
 }
 
 /// Returns why etcd does not know the lease on a new stream: an operator has revoked it, or the history was rewound. A
