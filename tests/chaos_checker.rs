@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use check::measures::Measures;
 use check::successes::{CHANCES, NOBODY};
-use check::{RECOVERY, Rule, SCHEDULING, check, long, steady};
+use check::{RECOVERY, Rule, SCHEDULING, check, duty, long, steady};
 use history::{
     COMMANDS, DIRECTOR, Event, Hold, How, Kind, Left, Nanos, Outcome, Process, SECOND, Seen, Share, What, lease_of,
 };
@@ -845,4 +845,16 @@ fn a_long_queue_that_is_mostly_short_is_found() {
     };
     assert_eq!(short_after(holders.len() / 3), [Rule::Long]);
     assert_eq!(short_after(2 * holders.len() / 3), NOTHING);
+}
+
+#[test]
+fn somebody_leads_while_etcd_takes_writes() {
+    let led =
+        |time| vec![at(time, 1, What::Valid { hold: Hold { name: duty::NAME.into(), token: 1 }, deadline: time })];
+    let answered =
+        |times: Range<Nanos>| times.step_by(100_000_000).map(|time| by_director(time, What::Answered)).collect();
+    let end = duty::bound(TTL) + SECOND;
+    assert_eq!(broken(&[led(0), answered(0..end)]), [Rule::SomebodyLeads]);
+    assert_eq!(broken(&[led(0), led(end / 2), answered(0..end)]), NOTHING);
+    assert_eq!(broken(&[led(0), answered(0..end / 2), answered(end / 2 + 2 * SECOND..end)]), NOTHING);
 }

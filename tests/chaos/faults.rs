@@ -54,9 +54,10 @@ pub(crate) enum Fault {
     HangGateway,
     LoadProxy,
     ProxyAnswers,
+    HalfWorkingMember,
 }
 
-const ALL: [Fault; 31] = [
+const ALL: [Fault; 32] = [
     Fault::KillMember,
     Fault::KillLeader,
     Fault::StopMemberBriefly,
@@ -88,6 +89,7 @@ const ALL: [Fault; 31] = [
     Fault::HangGateway,
     Fault::LoadProxy,
     Fault::ProxyAnswers,
+    Fault::HalfWorkingMember,
 ];
 
 /// The names of the workers' locks and of their elections.
@@ -125,14 +127,16 @@ pub(crate) struct Injector {
     /// Mostly one member at a time is killed or stopped: the loss of the quorum is a fault of its own.
     minority: Mutex<()>,
     slots: [Mutex<()>; SLOTS],
+    /// One member at a time half works.
+    half_working: Mutex<()>,
     /// Fires when the faults are to end.
     over: CancellationToken,
 }
 
 impl Injector {
     pub(crate) fn new(stage: Arc<Stage>, store: Store, faults: Vec<Fault>, over: CancellationToken) -> Self {
-        let (members, minority, slots) = Default::default();
-        Self { stage, store, faults, members, minority, slots, over }
+        let (members, minority, slots, half_working) = Default::default();
+        Self { stage, store, faults, members, minority, slots, half_working, over }
     }
 
     /// Causes faults until `over`, and returns when the last is.
@@ -238,6 +242,7 @@ impl Injector {
             Fault::HangGateway => self.hang_gateway(rng).await,
             Fault::LoadProxy => self.load_proxy().await,
             Fault::ProxyAnswers => self.proxy_answers(rng, long).await,
+            Fault::HalfWorkingMember => self.half_work(rng).await,
         }
     }
 

@@ -5,7 +5,8 @@
 //! The cluster has three members. Members, workers
 //! and their connections are killed, paused, cut and slowed down, and the database is full for a while. One worker
 //! reaches the cluster through etcd's own `grpc-proxy`, another one through its `gateway`, and a third through proxies
-//! that sometimes answer by themselves. All events are
+//! that sometimes answer by themselves. Each worker also has a session that connects by itself, to members that can half work.
+//! All events are
 //! recorded in one history, and a checker reads it afterwards. It also demands that every kind of request has
 //! succeeded now and then, since a kind that always fails breaks no other promise.
 //!
@@ -26,6 +27,8 @@
 mod check;
 mod commands;
 mod datagrams;
+#[cfg(not(older))]
+mod duty;
 mod faults;
 mod figures;
 mod gateway;

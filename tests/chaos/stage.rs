@@ -46,6 +46,8 @@ pub(crate) struct Stage {
     pub(crate) gateway: Gateway,
     /// One for each member.
     pub(crate) meshes: Vec<Mesh>,
+    /// One for each member, for the sessions that connect by themselves.
+    pub(crate) ways: Vec<Mesh>,
     /// This program, built with an older version of the crate.
     older: Option<PathBuf>,
     workers: Mutex<Vec<Worker>>,
@@ -71,8 +73,10 @@ impl Stage {
         let proxy = GrpcProxy::start(&etcd.endpoints(), dir.path()).await?;
         let gateway = Gateway::start(&etcd.endpoints(), dir.path()).await?;
         let mut meshes = Vec::new();
+        let mut ways = Vec::new();
         for member in etcd.endpoints() {
             meshes.push(Mesh::start(&member).await?);
+            ways.push(Mesh::start(&member).await?);
         }
         let mut clients = Vec::new();
         let mut endpoints = Vec::new();
@@ -103,6 +107,7 @@ impl Stage {
             proxy: proxy.into(),
             gateway,
             meshes,
+            ways,
             older: std::env::var_os("TENURE_CHAOS_OLDER").map(PathBuf::from),
             workers: Mutex::default(),
             history: Arc::default(),
@@ -143,6 +148,7 @@ impl Stage {
             process: newest + 1,
             seed: lock(&self.seeds).u64(..),
             endpoints: self.endpoints[slot].clone(),
+            ways: self.ways.iter().map(|way| way.endpoint.clone()).collect(),
             is_proxied: slot == PROXIED,
             workload: self.workload,
             ttl: self.ttl,

@@ -32,6 +32,8 @@ pub(crate) struct Config {
     pub(crate) process: Process,
     pub(crate) seed: u64,
     pub(crate) endpoints: Vec<String>,
+    /// The endpoints for the session that connects by itself.
+    pub(crate) ways: Vec<String>,
     /// Whether the endpoints lead to etcd's `grpc-proxy`.
     pub(crate) is_proxied: bool,
     pub(crate) workload: Workload,
@@ -178,6 +180,8 @@ async fn mixed(worker: &Arc<Worker>, mut seeds: fastrand::Rng) {
     tasks.spawn(leaders::preferred(worker.clone(), seeds.fork()));
     #[cfg(not(older))]
     tasks.spawn(crate::numbers::numbers(worker.clone(), seeds.fork()));
+    #[cfg(not(older))]
+    tasks.spawn(crate::duty::stand(worker.clone(), seeds.fork()));
     tasks.spawn(shares::shares(worker.clone(), seeds.fork()));
     tasks.spawn(requests::desk(worker.clone(), seeds.fork()));
     tasks.spawn(requests::requests(worker.clone(), seeds.fork()));

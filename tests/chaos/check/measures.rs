@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::long::Grants;
 use super::successes::{self, Tally};
-use super::{Facts, holds};
+use super::{Facts, duty, holds};
 use crate::history::{Event, Nanos};
 
 #[derive(Debug)]
@@ -14,6 +14,8 @@ pub(crate) struct Measures {
     latest: Nanos,
     /// How many leases etcd gave away before their time.
     given_away: usize,
+    /// The longest time for which nobody led, while etcd took writes.
+    vacancy: Nanos,
     /// How often each kind of request succeeded.
     successes: BTreeMap<String, Tally>,
     /// Who held in the long queue, if the run had one.
@@ -24,7 +26,8 @@ impl Measures {
     pub(crate) fn of(events: &[Event], ttl: Nanos) -> Self {
         let facts = Facts::gather(events, ttl);
         let (latest, given_away) = (holds::latest(&facts), facts.given_away.len());
-        Self { latest, given_away, successes: successes::tallies(&facts), long: Grants::of(&facts) }
+        let vacancy = duty::longest_vacancy(&facts);
+        Self { latest, given_away, vacancy, successes: successes::tallies(&facts), long: Grants::of(&facts) }
     }
 }
 
@@ -36,6 +39,7 @@ impl fmt::Display for Measures {
             writeln!(f, "{grants}")?;
         }
         writeln!(f, "latest end of work after its deadline: {:.1} ms", self.latest as f64 / 1e6)?;
+        writeln!(f, "longest time without a leader while etcd took writes: {} ms", self.vacancy / 1_000_000)?;
         write!(f, "leases that etcd gave away before their time: {}", self.given_away)
     }
 }

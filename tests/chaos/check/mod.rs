@@ -5,6 +5,7 @@
 //! process was paused.
 
 mod deletions;
+pub(crate) mod duty;
 mod ending;
 mod given_away;
 mod holds;
@@ -62,6 +63,8 @@ pub(crate) enum Rule {
     Fenced,
     /// Whoever is told that it leads does so: see [`leaders`].
     Leaders,
+    /// While etcd serves, somebody leads: see [`duty`].
+    SomebodyLeads,
     /// After a hand-over the named one leads next; one that fails leaves the term as it is.
     Transfer,
     /// A request is heard by those whom it names, and goes with them.
@@ -98,6 +101,7 @@ pub(crate) fn check(events: &[Event], ttl: Nanos) -> Vec<Violation> {
     sets::check(&facts, &mut found);
     observers::check(&facts, &mut found);
     leaders::check(&facts, &mut found);
+    duty::check(&facts, &mut found);
     transfers::check(&facts, &mut found);
     requests::check(&facts, &mut found);
     ending::check(&facts, &mut found);

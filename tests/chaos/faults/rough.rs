@@ -8,10 +8,11 @@ use tenure::etcd_client::Client;
 use tokio::time::{sleep, timeout};
 
 use super::{Fault, Injector};
+use crate::check::duty;
 use crate::check::steady::TTL;
-use crate::mesh::{ENVOY, Fate, Says};
+use crate::mesh::{ENVOY, Fate, Says, Sickness, Symptom};
 use crate::proxy::Mode;
-use crate::stage::{GATED, MESHED, PROXIED, Result, SLOTS};
+use crate::stage::{GATED, MEMBERS, MESHED, PROXIED, Result, SLOTS};
 use crate::work::millis;
 
 /// The longest for which nothing answers, so that the whole takes four seconds: connections have to be made again.
@@ -87,6 +88,19 @@ impl Injector {
         for mesh in &self.stage.meshes {
             mesh.follow(|_| None);
         }
+        Ok(())
+    }
+
+    /// Some kinds of request fail on one member, for longer than an election may be without a leader.
+    pub(super) async fn half_work(&self, mut rng: Rng) -> Result {
+        let Ok(_only) = self.half_working.try_lock() else { return Ok(()) };
+        let member = rng.usize(..MEMBERS);
+        let sickness = Sickness::of(rng.u8(1..32), if rng.bool() { Symptom::Silence } else { Symptom::TimedOut });
+        let _lasting = self.begin(Fault::HalfWorkingMember, format!("{member}, {sickness:?}"));
+        let bound = Duration::from_nanos(duty::bound(self.stage.ttl.as_nanos().try_into()?));
+        self.stage.ways[member].suffer(sickness);
+        let _ = timeout(bound + self.stage.ttl, self.over.cancelled()).await;
+        self.stage.ways[member].suffer(Sickness::default());
         Ok(())
     }
 
