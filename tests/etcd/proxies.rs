@@ -7,9 +7,9 @@ use crate::common::port::Port;
 use crate::common::proxy::Mode;
 use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
 use crate::common::web_proxy::{LISTEN, WebProxy};
-use crate::common::{LONG, TestResult, World, equals, soon, until};
+use crate::common::{LONG, TestResult, World, equals, get, soon, until};
 use futures_util::future::try_join_all;
-use tenure::etcd_client::{Client, Txn, TxnOp};
+use tenure::etcd_client::{AlarmAction, AlarmType, Client, Txn, TxnOp};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Session, SessionBuilder};
 use tokio::time::{Instant, sleep};
@@ -235,4 +235,16 @@ async fn the_guides_configuration_of_nginx_works() -> TestResult {
 #[tokio::test]
 async fn the_guides_configuration_of_haproxy_works() -> TestResult {
     follows_the_guide(Haproxy).await
+}
+
+/// All members raise the alarm, and still serve holders and waiters.
+#[tokio::test]
+async fn the_guides_check_for_haproxy_passes_while_the_database_is_full() -> TestResult {
+    let page = include_str!("../../src/guide/connecting.md");
+    let path = page.lines().find_map(|line| line.trim().strip_prefix("option httpchk GET ")).ok_or("it has a check")?;
+    let etcd = Etcd::start().await?;
+    etcd.client().await?.alarm(AlarmAction::Activate, AlarmType::Nospace, None).await?;
+    let answer = get(&etcd.endpoints()[0], path).await?;
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    Ok(())
 }
