@@ -24,13 +24,14 @@ pub(crate) fn check_list(names: &[&Name], reply: &GetResponse) {
         return;
     }
     for name in names {
-        let data: Vec<_> = reply.kvs().iter().filter(|kv| is_data(name, kv)).collect();
+        let mut data: Vec<_> = reply.kvs().iter().filter(|kv| is_data(name, kv)).collect();
         let bytes: usize = data.iter().map(|kv| kv.key().len() + kv.value().len()).sum();
         if bytes < MUCH {
             continue;
         }
         let is_first = lock(&WARNED).insert(name.prefix().into());
         if is_first {
+            data.sort_by_key(|kv| kv.key());
             let [first, last] = [data[0], data[data.len() - 1]].map(|kv| String::from_utf8_lossy(kv.key()));
             tracing::warn!(
                 name = name.as_str(),
