@@ -201,11 +201,13 @@ impl NumberPool {
         let all = &GetOptions::new().with_prefix().with_keys_only();
         let mut order = order_of(session.identity());
         loop {
-            let pool = session.core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await }).await?;
-            if pool.kvs().iter().any(|kv| name.is_direct(kv.key())) {
+            let read = session.core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await });
+            let mut pool = read.await?.take_kvs();
+            pool.retain(|kv| !session.core().has_left(kv));
+            if pool.iter().any(|kv| name.is_direct(kv.key())) {
                 return Ok(None);
             }
-            let Some(free) = self.first_free(&name, pool.kvs(), order) else { return Ok(None) };
+            let Some(free) = self.first_free(&name, &pool, order) else { return Ok(None) };
             if let Some(number) = self.try_lock(free).await? {
                 return Ok(Some(number));
             }

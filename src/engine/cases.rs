@@ -2,6 +2,7 @@
 //! happen. All promises are checked here, too.
 
 mod crowds;
+mod tries;
 
 use super::messages::HandOver::{AfterDeletion, AtOnce};
 use super::messages::WaitMode::{Try, TryAfterList, Wait};

@@ -85,6 +85,8 @@ struct Place {
     step: Step,
     /// For a try: how many more times it may enter under a condition.
     tries: Option<u8>,
+    /// For a try: places of the session that have ended, and whose keys are in its way. Its step waits until they are gone.
+    follows: Vec<PlaceId>,
     /// The request for its step is on its way.
     has_request: bool,
     failures: u32,
@@ -285,7 +287,7 @@ impl Queue {
     }
 
     pub(super) fn has_created(&self, key: &[u8]) -> bool {
-        self.owners.get(key).is_some_and(|id| matches!(self.places[id].stage, Stage::Waits(_) | Stage::Holds))
+        matches!(self.stage_of(key), Some(Stage::Waits(_) | Stage::Holds))
     }
 
     pub(super) fn replied(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
@@ -392,6 +394,11 @@ impl Queue {
 
     fn place(&mut self, id: PlaceId) -> &mut Place {
         self.places.get_mut(&id).expect("a place is kept until its key is deleted and its requests are answered")
+    }
+
+    /// Returns the stage of the place that has this key.
+    fn stage_of(&self, key: &[u8]) -> Option<Stage> {
+        self.owners.get(key).map(|id| self.places[id].stage)
     }
 
     /// Returns the oldest place that waits, with the create revision of its key.

@@ -17,6 +17,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use etcd_client::KeyValue;
 use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -35,6 +36,7 @@ use crate::engine::messages::{
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
 use crate::name::Key;
+use crate::owner::lease_of;
 use crate::printable::printable;
 
 /// A request without an answer for so long may be lost. A new call then sends its own.
@@ -105,6 +107,11 @@ impl Core {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
         self.driver.wake.notify_one();
+    }
+
+    /// Returns whether a key that etcd has listed is one of the session's that neither waits nor holds any more.
+    pub(crate) fn has_left(self: &Arc<Self>, kv: &KeyValue) -> bool {
+        self.report(|running| running.lease.id == lease_of(kv) && !running.engine.has_created(kv.key())) == Some(true)
     }
 
     /// Returns a place for the same wish that an earlier call has just given up.

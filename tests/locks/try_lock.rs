@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::{self, TestResult, World, equals, on_etcd};
 use tenure::Error;
+use tenure::testing::FakeEtcd;
 
 #[tokio::test]
 async fn a_failed_try_writes_nothing() -> TestResult {
@@ -148,4 +149,29 @@ async fn a_try_that_is_not_answered_is_an_error_within_its_time_limit() -> TestR
         Ok(())
     })
     .await
+}
+
+/// The key of the first call is still there when the second one asks.
+#[tokio::test(start_paused = true)]
+async fn a_caller_who_was_turned_away_gets_less() -> TestResult {
+    let (etcd, limit) = (FakeEtcd::new(), Duration::from_secs(2));
+    let (ours, theirs) = (etcd.session(common::LONG).await?, etcd.session(common::LONG).await?);
+    let _held =
+        (theirs.rwlock("r").read().await?, theirs.semaphore("s", 4).acquire().await?, theirs.mutex("y").lock().await?);
+    etcd.latency(Duration::from_millis(1));
+    etcd.jitter(Duration::from_millis(5), 1);
+    let (rwlock, semaphore) = (ours.rwlock("r"), ours.semaphore("s", 4));
+    for _ in 0..10 {
+        assert!(rwlock.try_write_for(limit).await?.is_none());
+        assert!(rwlock.try_read().await?.is_some());
+        assert!(rwlock.try_write_for(limit).await?.is_none());
+        assert!(rwlock.try_read_for(Duration::ZERO).await?.is_some());
+        assert!(semaphore.try_acquire_many_for(4, limit).await?.is_none());
+        assert!(semaphore.try_acquire().await?.is_some());
+        assert!(ours.try_lock_all_for(["x", "y"], limit).await?.is_none());
+        assert!(ours.mutex("x").try_lock().await?.is_some());
+        assert!(ours.try_lock_all(["x", "y"]).await?.is_none());
+        assert!(ours.mutex("x").try_lock().await?.is_some());
+    }
+    Ok(())
 }

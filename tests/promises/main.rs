@@ -7,5 +7,6 @@ mod common;
 mod calls;
 mod cases;
 mod stage;
+mod trying;
 mod waiting;
 mod working;

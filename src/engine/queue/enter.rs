@@ -1,11 +1,12 @@
 //! How a place gets its key.
 //!
 //! 1. One request creates the key and lists the older ones. If these leave room, the place holds at once.
-//! 2. A try never waits. It creates its key only on the condition that nobody has come since it saw room. If others
+//! 2. A try waits for nobody else. It creates its key only on the condition that nobody has come since it saw room. If others
 //!    come every time, it enters like everybody else, and leaves if there is no room. The condition only saves a write.
 //!    The try holds by its list, as in 1, because it may have seen the room in a history that was rewound since.
 //! 3. The oldest key that states its kind decides which kinds may use the name. Younger ones prove nothing, because
 //!    whoever is turned away has a key for a moment, too.
+//! 4. A key that the session is deleting turns no try away. If only such keys are in its way, the try enters after them.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use crate::engine::line::Span;
 use crate::engine::messages::{
     ALL, End, EnterMode, Failure, Listed, Listing, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish,
 };
+use crate::engine::rule::Lane;
 use crate::error::Loss;
 use crate::name::{Key, Revision};
 
@@ -43,6 +45,7 @@ impl Queue {
             stage: Stage::Enters,
             step,
             tries,
+            follows: Vec::new(),
             has_request: false,
             failures: 0,
             has_checked_kind: false,
@@ -60,14 +63,15 @@ impl Queue {
     }
 
     pub(super) fn send_steps(&mut self, context: &mut Context) {
-        let mut unpaid = Vec::new();
+        let mut held_back = Vec::new();
         while context.turns > 0
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
-            let is_paid = self.pay_repeat(context, id);
-            if !is_paid {
-                unpaid.push(id);
+            let has_to_follow = place.follows.iter().any(|leaving| self.places.contains_key(leaving));
+            let may_go = !has_to_follow && self.pay_repeat(context, id);
+            if !may_go {
+                held_back.push(id);
                 continue;
             }
             let enter = |mode| Op::Enter { key: place.key.clone(), value: place.value.clone(), mode };
@@ -89,7 +93,7 @@ impl Queue {
             self.place(id).has_request = true;
             self.send(context, id, op);
         }
-        for id in unpaid.into_iter().rev() {
+        for id in held_back.into_iter().rev() {
             self.due.push_front(id);
         }
     }
@@ -150,7 +154,7 @@ impl Queue {
         context.tell(id, PlaceEvent::Entered { created, ahead: ahead.filter(|_| tries.is_none()) });
         self.waits.young.before_first_sweep.push(id);
         context.is_busy = true;
-        let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, listing, created);
+        let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, &listing.keys, created);
         if listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
             context.tell(id, PlaceEvent::Granted(None));
@@ -182,8 +186,12 @@ impl Queue {
         if is_checking {
             return;
         }
-        if !self.has_room(id, listing, Revision::MAX) {
+        if self.is_taken(id, &listing.keys) {
             return self.end(context, id, End::NotFree);
+        }
+        if !self.has_room(id, &listing.keys, Revision::MAX) {
+            let leaving = listing.keys.iter().filter(|listed| self.stage_of(&listed.key) == Some(Stage::Ended));
+            self.place(id).follows = leaving.map(|listed| self.owners[&listed.key]).collect();
         }
         let step = match &mut self.place(id).tries {
             _ if listing.cut.is_some() => Step::Peek(ALL),
@@ -196,10 +204,18 @@ impl Queue {
         self.take_step(id, step);
     }
 
-    /// Returns whether the keys of a list that are older than `created` leave room for a place.
-    fn has_room(&self, id: PlaceId, listing: &Listing, created: Revision) -> bool {
+    /// Returns whether somebody else is in the way of a try. A key of the session without a place was deleted after the list.
+    fn is_taken(&self, id: PlaceId, keys: &[Listed]) -> bool {
+        let is_leaving = |key: &Key| {
+            key.starts_with(&self.own[Lane::of(key)]) && matches!(self.stage_of(key), Some(Stage::Ended) | None)
+        };
+        !self.has_room(id, keys.iter().filter(|listed| !is_leaving(&listed.key)), Revision::MAX)
+    }
+
+    /// Returns whether those of `keys` that are older than `created` leave room for a place.
+    fn has_room<'a>(&self, id: PlaceId, keys: impl IntoIterator<Item = &'a Listed>, created: Revision) -> bool {
         let Place { key, rule, .. } = &*self.places[&id];
-        let older = listing.keys.iter().filter(|listed| listed.created < created && listed.key != *key);
+        let older = keys.into_iter().filter(|listed| listed.created < created && listed.key != *key);
         rule.has_room(older.map(|listed| rule.weigh(listed.stated)).sum())
     }
 

@@ -20,7 +20,10 @@ impl Queue {
             Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => false,
             _ => request.place == id,
         };
-        let Some(Sent { request, .. }) = self.requests.values().find(|sent| is_its_own(&sent.request)) else { return };
+        let own = self.requests.values().find(|sent| is_its_own(&sent.request));
+        // A place without a request may wait for the deletion of another key of the session.
+        let deletion = || self.requests.values().find(|sent| matches!(sent.request.op, Op::Leave { .. }));
+        let Some(Sent { request, .. }) = own.or_else(deletion) else { return };
         if matches!(request.op, Op::Leave { .. }) {
             self.copy(context, request.id);
         } else {

@@ -113,7 +113,7 @@ impl Queue {
 
     /// Returns the keys that a place waits for, the newest first. A part removes no key from the line. So until all keys
     /// are listed, a key counts only if it was seen after the place entered.
-    fn older_keys(&self, first @ (created, id): (Revision, PlaceId)) -> impl Iterator<Item = &Listed> {
+    pub(super) fn older_keys(&self, first @ (created, id): (Revision, PlaceId)) -> impl Iterator<Item = &Listed> {
         let rule = self.places[&id].rule;
         let is_listed = self.is_listed(first);
         let older = self.line.ahead(rule, Span { since: self.released_for(created, rule), until: created - 1 });

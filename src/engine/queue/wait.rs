@@ -155,7 +155,8 @@ impl Queue {
     fn follow(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId), by: &[Listed], is_enough: bool) {
         let rule = self.places[&id].rule;
         self.check_kind(id, by);
-        self.tell_blocked(context, id, by);
+        self.tell_behind(context, first);
+        self.tell_stray(context, id, by);
         self.ask(context, by.first().filter(|newest| rule.hands_over() && newest.lease != context.config.lease));
         self.watch_only(context, by);
         let is_new = self.waits.followed != Some(id);
@@ -198,11 +199,30 @@ impl Queue {
         self.line.seen(key) < self.facts.others_gone_at
     }
 
-    /// Tells the new waiters that the lock is not free. Tells the first place once of a key that may have no lease.
-    fn tell_blocked(&mut self, context: &mut Context, first: PlaceId, by: &[Listed]) {
+    /// Tells the new waiters that the lock is not free, unless only keys that the session is deleting are in the way.
+    fn tell_behind(&mut self, context: &mut Context, first: (Revision, PlaceId)) {
+        if self.waits.untold.is_empty() || !self.waits_for_others(first) {
+            return;
+        }
         for id in take(&mut self.waits.untold).into_iter().filter(|id| self.places.contains_key(id)) {
             context.tell(id, PlaceEvent::Behind);
         }
+    }
+
+    fn waits_for_others(&self, first @ (_, id): (Revision, PlaceId)) -> bool {
+        let rule = self.places[&id].rule;
+        let mut weight = 0;
+        for listed in self.older_keys(first).filter(|listed| self.stage_of(&listed.key) != Some(Stage::Ended)) {
+            weight += rule.weigh(listed.stated);
+            if !rule.has_room(weight) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Tells the first place once of a key that may have no lease.
+    fn tell_stray(&mut self, context: &mut Context, first: PlaceId, by: &[Listed]) {
         if let Some(stray) = by.iter().find(|listed| listed.lease == 0)
             && self.waits.stray != Some((first, stray.created))
         {

@@ -332,6 +332,10 @@ impl World {
         self.place_of(t).is_some_and(|(.., place)| place.is_granted && !place.is_doubted)
     }
 
+    pub(in crate::engine) fn is_behind(&self, t: usize) -> bool {
+        self.place_of(t).is_some_and(|(.., place)| place.is_behind)
+    }
+
     /// Adds a line to the story, with lists of bytes as text.
     pub(super) fn tell(&mut self, line: impl FnOnce() -> String) {
         let Some(story) = &mut self.story else { return };
