@@ -173,6 +173,11 @@ impl Engine {
         self.queues.get(prefix_of(key)).is_some_and(|queue| queue.has_created(key))
     }
 
+    /// Returns how many requests can be sent at once.
+    pub(crate) fn turns(&self) -> usize {
+        self.context.turns
+    }
+
     pub(crate) fn needs_sweep(&self) -> bool {
         !self.unswept.is_empty()
     }

@@ -4,11 +4,13 @@
 //! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no order.
 //! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone. The
 //!    same happens if etcd refuses the bundle. So no request fails because of another.
-//! 4. No write is in a nested transaction. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
+//! 4. The condition of a try is false whenever its name is taken. So tries share a bundle only with tries, which want all
+//!    their names or none. Such a bundle is never split.
+//! 5. No write is in a nested transaction. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
 
 use std::sync::Arc;
 
-use etcd_client::{Txn, TxnOp, TxnResponse};
+use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
 
 use super::messages::{EnterMode, Failure, Op, Reply, Request};
 use super::wire::{Branch, Call, Response};
@@ -41,10 +43,15 @@ impl Request {
         }
     }
 
+    pub(crate) fn is_try(&self) -> bool {
+        matches!(self.op, Op::Enter { mode: EnterMode::IfNoneAfter(_), .. })
+    }
+
     fn can_share_with(&self, other: &Self) -> bool {
         match (&self.op, &other.op) {
             _ if self.operations().is_none() || other.operations().is_none() => false,
             _ if self.config.lease != other.config.lease => false,
+            _ if self.is_try() != other.is_try() => false,
             (Op::Enter { .. }, Op::Enter { .. }) => self.fence == other.fence,
             (Op::Leave { .. }, Op::Leave { .. }) => true,
             _ => false,
@@ -89,6 +96,10 @@ impl Bundle {
             .any(|request| matches!(request.op, Op::Enter { mode: EnterMode::ListingUnlessLong(_), .. }))
     }
 
+    fn tries(&self) -> bool {
+        self.requests[0].is_try()
+    }
+
     pub(crate) fn requests(&self) -> &[Arc<Request>] {
         &self.requests
     }
@@ -112,7 +123,8 @@ impl Bundle {
                 _ => unreachable!("{request:?} is sent alone"),
             }
         }
-        Call::Txn(Txn::new().when(conditions).and_then(then))
+        let otherwise = self.requests.iter().filter(|request| request.is_try()).map(|request| request.list_holders());
+        Call::Txn(Txn::new().when(conditions).and_then(then).or_else(otherwise.collect::<Vec<_>>()))
     }
 
     /// Returns `None` if the response is incomplete.
@@ -120,6 +132,7 @@ impl Bundle {
         match (self.requests(), response) {
             ([only], _) => Some(BundleReply::Each(vec![only.decode(response)?])),
             (_, Response::Txn(txn)) if txn.succeeded() => self.share_out(txn).map(BundleReply::Each),
+            (_, Response::Txn(txn)) if self.tries() => self.decline(txn).map(BundleReply::Each),
             (_, Response::Txn(_)) => Some(BundleReply::Split),
             (_, Response::Get(_) | Response::Delete(_)) => None,
         }
@@ -129,10 +142,21 @@ impl Bundle {
     pub(crate) fn fail(&self, failure: Failure) -> BundleReply {
         // If its database is full, etcd before 3.5.7 refuses every transaction. It still deletes single keys.
         let may_pass_alone = failure == Failure::Never || failure == Failure::Full && self.deletes();
-        if may_pass_alone && self.requests.len() > 1 {
-            return BundleReply::Split;
+        let each = |reply: &dyn Fn() -> Reply| BundleReply::Each(self.requests.iter().map(|_| reply()).collect());
+        if !may_pass_alone || self.requests.len() == 1 {
+            return each(&|| Reply::Failed(failure));
         }
-        BundleReply::Each(self.requests.iter().map(|_| Reply::Failed(failure)).collect())
+        if self.tries() { each(&|| Reply::Declined(Vec::new())) } else { BundleReply::Split }
+    }
+
+    fn decline(&self, txn: &TxnResponse) -> Option<Vec<Reply>> {
+        let at = txn.header()?.revision();
+        let mut responses = txn.op_responses().into_iter();
+        let decline = |request: &Arc<Request>| match responses.next()? {
+            TxnOpResponse::Get(holders) => Some(Reply::Declined(request.listing(&holders, at).keys)),
+            _ => None,
+        };
+        self.requests.iter().map(decline).collect()
     }
 
     fn share_out(&self, txn: &TxnResponse) -> Option<Vec<Reply>> {

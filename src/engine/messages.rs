@@ -161,6 +161,8 @@ pub(crate) enum End {
     Released,
     /// A try has met somebody.
     NotFree,
+    /// A try has shared a transaction that did nothing, and nobody is known to be in its own way.
+    Declined,
     /// etcd refuses it, or another kind of lock uses the name.
     Refused,
     /// Somebody else has deleted its key.
@@ -264,6 +266,8 @@ pub(crate) enum Reply {
     Fenced(Option<Revision>),
     /// The reply to a read, and to a try that has written nothing.
     Listed(Listing),
+    /// The transaction that a try has shared with others wrote nothing. These are some of the keys in its queue.
+    Declined(Vec<Listed>),
     /// The reply to `Fence` and `Leave`. It says of each key whether it existed.
     Written {
         at: Revision,

@@ -128,7 +128,7 @@ impl Request {
         match mode {
             // A try is decided by this reply, also if an earlier request has created its key.
             EnterMode::Listing(ALL) => otherwise.push(self.list(ALL)),
-            EnterMode::IfNoneAfter(_) => otherwise.push(self.list(self.rule.holders_and(1))),
+            EnterMode::IfNoneAfter(_) => otherwise.push(self.list_holders()),
             EnterMode::Listing(_) | EnterMode::ListingUnlessLong(_) | EnterMode::WithoutList => {}
         }
         Txn::new().when(conditions).and_then(self.list_and_put(key, value, mode)).or_else(otherwise)
@@ -140,12 +140,12 @@ impl Request {
 
     /// Returns the conditions of [`Op::Enter`], apart from the fence.
     pub(super) fn may_enter(&self, key: &Key, mode: EnterMode) -> Vec<Compare> {
-        let mut conditions = vec![Compare::create_revision(key.to_vec(), CompareOp::Equal, 0)];
-        if let EnterMode::IfNoneAfter(known) = mode {
-            let none_after = Compare::create_revision(self.name.prefix(), CompareOp::Less, known + 1);
-            conditions.push(none_after.with_range(self.end()));
-        }
-        conditions
+        let is_new = Compare::create_revision(key.to_vec(), CompareOp::Equal, 0);
+        let EnterMode::IfNoneAfter(known) = mode else { return vec![is_new] };
+        let none_after =
+            Compare::create_revision(self.name.prefix(), CompareOp::Less, known + 1).with_range(self.end());
+        // An empty queue does not have the key either. With one condition each, 64 tries fit into a transaction.
+        if known == 0 && self.rule.is_exclusive() { vec![none_after] } else { vec![is_new, none_after] }
     }
 
     /// Returns what [`Op::Enter`] does if its conditions are true.
@@ -169,6 +169,11 @@ impl Request {
             Compare::create_revision(quarter.start, CompareOp::Greater, 0).with_range(quarter.end)
         };
         self.name.quarters(self.config.lease).into_iter().take(self.config.limits.quarters).map(has_key).collect()
+    }
+
+    /// Lists enough keys to show that a try has no room.
+    pub(super) fn list_holders(&self) -> TxnOp {
+        self.list(self.rule.holders_and(1))
     }
 
     fn list(&self, limit: usize) -> TxnOp {
@@ -212,7 +217,7 @@ impl Request {
         options.with_max_create_revision(until).with_sort(SortTarget::Create, SortOrder::Descend)
     }
 
-    fn listing(&self, range: &GetResponse, at: Revision) -> Listing {
+    pub(super) fn listing(&self, range: &GetResponse, at: Revision) -> Listing {
         let listed = |kv: &KeyValue| {
             let value = Value::parse(kv.value());
             Listed {

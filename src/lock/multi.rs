@@ -1,16 +1,18 @@
 //! Several mutexes at once, without deadlock.
+//!
+//! A call only ever holds the first so many of its names. So whoever is in its way either has all locks, or is held up at
+//! a later name. That is why no calls wait in a circle, and why one of several tries succeeds.
 
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::mem::take;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::clock::Deadline;
-use crate::engine::messages::Limits;
+use crate::engine::messages::{Limits, WaitMode};
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result, code};
 use crate::guard::runner::{Runner, while_held};
@@ -18,6 +20,7 @@ use crate::guard::{Guard, Lost, any, fenced};
 use crate::lock::mutex::Mutex;
 use crate::lock::queue_handle::ANSWER;
 use crate::session::Session;
+use crate::session::driver::claim::{Claim, Together};
 use etcd_client::{Compare, Txn, TxnResponse};
 
 /// The proof that you hold several locks. It works like a [`Guard`] for all of them.
@@ -62,6 +65,14 @@ enum WaitForAll {
     Until(Instant),
 }
 
+/// What a call has, until it has all its locks.
+#[derive(Default)]
+struct Gathered {
+    guards: Vec<Guard>,
+    /// One of its names was taken.
+    has_met_others: bool,
+}
+
 impl Session {
     /// Locks the mutexes with all these names. The order of the names does not matter, and a name that occurs twice is
     /// locked once.
@@ -70,8 +81,8 @@ impl Session {
     /// that lock in this way only. While you wait for one lock, you hold those before it. If one of these is lost, all
     /// are released, and the call starts again.
     ///
-    /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it tries all others at once. If
-    /// one of them is taken, it releases the later ones before it waits. Others find these locked for that moment.
+    /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it asks for all others in one
+    /// transaction. If one of them is taken, it locks them one after the other.
     ///
     /// # Errors
     ///
@@ -84,7 +95,7 @@ impl Session {
     pub async fn lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<MultiGuard> {
         let mutexes = self.mutexes(names)?;
         loop {
-            match gather(&mutexes, WaitForAll::Patiently, &mut Vec::new()).await {
+            match Gathered::default().complete(&mutexes, WaitForAll::Patiently).await {
                 Ok(Some(guards)) => return Ok(guards),
                 Ok(None) => unreachable!("nobody gives up"),
                 Err(Error::Lost(Loss::Closed)) => return Err(Error::Closed),
@@ -98,8 +109,8 @@ impl Session {
 
     /// Locks the mutexes with all these names if all are free. Otherwise returns `None`.
     ///
-    /// Until `None` is returned, some of them can be locked for a moment. Others that try meanwhile, or a moment later,
-    /// find them locked. So two calls that have several names in common, but not the first one, can both return `None`.
+    /// If several calls want the same free names at once, one of them gets them. Until `None` is returned, the first of the
+    /// names can be locked for a moment. Others that try meanwhile, or a moment later, find them locked.
     ///
     /// # Errors
     ///
@@ -110,7 +121,7 @@ impl Session {
     ///
     /// If you drop the future, locks that it has already acquired are released in the background.
     pub async fn try_lock_all(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Option<MultiGuard>> {
-        gather(&self.mutexes(names)?, WaitForAll::Not, &mut Vec::new()).await
+        Gathered::default().complete(&self.mutexes(names)?, WaitForAll::Not).await
     }
 
     /// Locks the mutexes with all these names, and waits for at most `limit` in total. Returns `None` if they were not
@@ -136,13 +147,14 @@ impl Session {
         let wait = Instant::now().checked_add(limit).map_or(WaitForAll::Patiently, WaitForAll::Until);
         // The limit of the lock that it waits for comes first, and knows more.
         let most = limit.max(ANSWER).saturating_add(Duration::from_millis(20));
-        let mut guards = Vec::new();
-        let gathered = timeout(most, gather(&mutexes, wait, &mut guards)).await;
-        match gathered {
-            Ok(gathered) => gathered,
+        let mut gathered = Gathered::default();
+        let completed = timeout(most, gathered.complete(&mutexes, wait)).await;
+        let Gathered { guards, has_met_others } = gathered;
+        match completed {
+            Ok(completed) => completed,
             Err(_) if guards.is_empty() => Err(Error::Unknown),
             // A lock that was not free has used up the time for the others.
-            Err(_) if guards.iter().any(|guard| guard.place().status().cause.is_some()) => Ok(None),
+            Err(_) if has_met_others => Ok(None),
             Err(_) => {
                 let said = format!("the time limit has passed after {} of {} locks", guards.len(), mutexes.len());
                 Err(Error::told(code::UNAVAILABLE, &said))
@@ -239,36 +251,53 @@ impl WaitForAll {
         }
     }
 
-    async fn try_lock(self, mutex: &Mutex) -> Result<Option<Guard>> {
-        mutex.queue.try_lock_within(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), self.time_left()).await
+    fn may_wait(self) -> bool {
+        !matches!(self, Self::Not) && !self.time_left().is_zero()
+    }
+
+    async fn try_together(self, mutexes: &[Mutex]) -> Result<Together> {
+        let session = mutexes[0].queue.session();
+        let wish = |mutex: &Mutex| mutex.queue.wish(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), WaitMode::Try);
+        let wishes = mutexes.iter().take(TOGETHER).map(wish).collect::<Result<Vec<_>>>()?;
+        Claim::try_together(session, &wishes, self.time_left().max(ANSWER).min(session.core().call_limit)).await
     }
 }
 
-/// Locks them in their order. Until it has them all, their guards are in `guards`.
-async fn gather(mutexes: &[Mutex], wait: WaitForAll, guards: &mut Vec<Guard>) -> Result<Option<MultiGuard>> {
-    // The first one is locked alone. So of two calls with the same names, only one tries the others.
-    let Some(first) = wait.lock(&mutexes[0]).await? else { return Ok(None) };
-    guards.push(first);
+impl Gathered {
+    /// Locks the mutexes in their order.
+    async fn complete(&mut self, mutexes: &[Mutex], wait: WaitForAll) -> Result<Option<MultiGuard>> {
+        // The first one is locked alone. So of two calls with the same names, only one asks for the others.
+        let Some(first) = wait.lock(&mutexes[0]).await? else { return Ok(None) };
+        self.add(first);
 
-    let tries: Vec<_> = mutexes[1..].iter().map(|mutex| Box::pin(wait.try_lock(mutex))).collect();
-    let mut outcomes = stream::iter(tries).buffered(TOGETHER);
-    let may_wait = || !matches!(wait, WaitForAll::Not) && !wait.time_left().is_zero();
-    while let Some(tried) = unless_lost(guards, outcomes.next()).await? {
-        match tried {
-            Ok(Some(guard)) => guards.push(guard),
-            Ok(None) | Err(_) if may_wait() => break,
-            Ok(None) => return Ok(None),
-            Err(error) => return Err(error),
+        while let rest @ [_, _, ..] = &mutexes[self.guards.len()..] {
+            match unless_lost(&self.guards, wait.try_together(rest)).await? {
+                Ok(Together::Granted(claims)) => {
+                    for (mutex, claim) in rest.iter().zip(claims) {
+                        self.add(mutex.queue.grant(claim));
+                    }
+                }
+                Ok(Together::Taken) if !wait.may_wait() => return Ok(None),
+                Err(error) if !wait.may_wait() => return Err(error),
+                Ok(Together::Taken) => {
+                    self.has_met_others = true;
+                    break;
+                }
+                Ok(Together::Undecided) | Err(_) => break,
+            }
         }
-    }
-    // This releases the later locks. To hold one of them while waiting could be a deadlock.
-    drop(outcomes);
 
-    for mutex in &mutexes[guards.len()..] {
-        let Some(guard) = unless_lost(guards, wait.lock(mutex)).await?? else { return Ok(None) };
-        guards.push(guard);
+        for mutex in &mutexes[self.guards.len()..] {
+            let Some(guard) = unless_lost(&self.guards, wait.lock(mutex)).await?? else { return Ok(None) };
+            self.add(guard);
+        }
+        Ok(Some(MultiGuard { guards: take(&mut self.guards) }))
     }
-    Ok(Some(MultiGuard { guards: take(guards) }))
+
+    fn add(&mut self, guard: Guard) {
+        self.has_met_others |= guard.place().status().cause.is_some();
+        self.guards.push(guard);
+    }
 }
 
 /// Runs `future`, and fails as soon as one of the locks is lost.

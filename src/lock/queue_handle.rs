@@ -121,20 +121,9 @@ impl QueueHandle {
     }
 
     pub(crate) async fn try_lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Option<G>> {
-        self.try_lock_within(rule, value, Duration::MAX).await
-    }
-
-    /// Tries for a caller that needs the answer within `limit`. So a member that hangs is got round in time.
-    pub(crate) async fn try_lock_within<G: Grant>(
-        &self,
-        rule: Rule,
-        value: Vec<u8>,
-        limit: Duration,
-    ) -> Result<Option<G>> {
-        let limit = limit.max(ANSWER).min(self.session.core().call_limit);
         let mode = if self.view.contended.load(Ordering::Relaxed) { WaitMode::TryAfterList } else { WaitMode::Try };
         let mut claim = self.claim(rule, value, mode)?;
-        let is_free = claim.reach_within(Progress::Granted, limit).await?;
+        let is_free = claim.reach_within(Progress::Granted, self.session.core().call_limit).await?;
         Ok(if is_free { Some(self.grant(*claim)) } else { self.not_free() })
     }
 
@@ -188,14 +177,17 @@ impl QueueHandle {
     }
 
     pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Box<Claim>> {
+        Ok(Box::new(Claim::new(&self.session, self.wish(rule, value, mode)?)))
+    }
+
+    pub(super) fn wish(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Arc<Wish>> {
         let mut last = lock(&self.view.wish);
         let wish = match last.upgrade() {
             Some(last) if (last.rule, last.mode, &*last.value) == (rule, mode, &value) => last,
             _ => Arc::new(Wish { name: self.name()?, rule, mode, value: value.into() }),
         };
         *last = Arc::downgrade(&wish);
-        drop(last);
-        Ok(Box::new(Claim::new(&self.session, wish)))
+        Ok(wish)
     }
 
     /// Waits until the claim is granted. Cancel safe.

@@ -30,6 +30,7 @@ use super::lease::Lease;
 use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
+use crate::engine::bundle::Bundle;
 use crate::engine::messages::{
     End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, PlaceId, Request, SWEEP, WaitMode, Wish,
 };
@@ -57,26 +58,51 @@ struct Deferred {
 impl Core {
     /// Takes a new place. Returns `None` if the lease has ended.
     pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Option<Arc<PlaceView>> {
-        self.report_under(Some(lease), |running| {
-            let mut sealed = None;
-            let (id, key) = running.engine.acquire(wish, |key| {
-                let history = self.kv.known();
-                let (value, secret) = self.seal(wish, key, history.cluster());
-                sealed = secret;
-                (value, history.revision())
-            });
-            let place = Arc::new(PlaceView {
-                id,
-                key,
-                wish: wish.clone(),
-                lease: lease.clone(),
-                taken: Instant::now(),
-                status: Mutex::new(Status { sealed, ..Status::default() }),
-                changed: Notify::new(),
-            });
-            running.views.insert(id, place.clone());
-            place
-        })
+        self.report_under(Some(lease), |running| self.take_place(running, lease, wish))
+    }
+
+    /// Takes places for the first of these tries, for as many as can be sent at once. They share one transaction. Returns
+    /// none if the lease has ended.
+    pub(super) fn try_together(self: &Arc<Self>, lease: &Arc<Lease>, wishes: &[Arc<Wish>]) -> Vec<Arc<PlaceView>> {
+        let mut deferred = Deferred::default();
+        let places = self.report_under(Some(lease), |running| {
+            let sendable = wishes.iter().take(running.engine.turns().max(1));
+            let places: Vec<_> = sendable.map(|wish| self.take_place(running, lease, wish)).collect();
+            self.settle(running, &mut deferred);
+            places
+        });
+        let places = places.unwrap_or_default();
+        let is_theirs = |request: &mut Arc<Request>| places.iter().any(|place| place.id == request.place);
+        for bundle in Bundle::pack(deferred.requests.extract_if(.., is_theirs).collect(), usize::MAX) {
+            self.launch(bundle);
+        }
+        self.do_deferred(deferred);
+        places
+    }
+
+    fn take_place(&self, running: &mut RunningEngine, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Arc<PlaceView> {
+        // They would be in its way.
+        for place in running.given_up.remove(wish.name.as_str()).into_iter().flatten() {
+            running.engine.release(place.id, &place.key, HandOver::AtOnce);
+        }
+        let mut sealed = None;
+        let (id, key) = running.engine.acquire(wish, |key| {
+            let history = self.kv.known();
+            let (value, secret) = self.seal(wish, key, history.cluster());
+            sealed = secret;
+            (value, history.revision())
+        });
+        let place = Arc::new(PlaceView {
+            id,
+            key,
+            wish: wish.clone(),
+            lease: lease.clone(),
+            taken: Instant::now(),
+            status: Mutex::new(Status { sealed, ..Status::default() }),
+            changed: Notify::new(),
+        });
+        running.views.insert(id, place.clone());
+        place
     }
 
     /// Returns the value for the key of a new place. With direct hand-over, it has a seal, and comes with the secret.

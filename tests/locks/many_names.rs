@@ -191,3 +191,69 @@ async fn a_call_that_waits_for_one_name_holds_only_those_before_it() -> TestResu
     })
     .await
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_try_of_a_name_that_is_taken_costs_free_names_no_round_trip() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let _taken = etcd.session(LONG).await?.mutex("taken").lock().await?;
+    let session = far_session(&etcd).await?;
+    let taken = session.mutex("taken");
+    let asked = Instant::now();
+    let tries = try_join_all(["free/1", "free/2"].map(async |name| session.mutex(name).try_lock().await));
+    let (locked, refused, tried) = tokio::join!(lock_each(&session, names(20)), taken.try_lock(), tries);
+    assert_eq!(asked.elapsed(), ROUND_TRIP);
+    assert!(refused?.is_none() && tried?.iter().all(Option::is_some));
+    unlock_each(locked).await
+}
+
+/// As replicas do whose timers fire together. Each has a first name of its own.
+#[tokio::test(start_paused = true)]
+async fn one_of_several_calls_that_try_the_same_names_gets_them() -> TestResult {
+    for (callers, shared) in [(2, 2), (5, 8), (3, 70)] {
+        let etcd = FakeEtcd::new();
+        let sessions = try_join_all((0..callers).map(|_| etcd.session(LONG))).await?;
+        etcd.latency(Duration::from_millis(5));
+        etcd.jitter(Duration::from_millis(5), 1);
+        for round in 0..20 {
+            let tries = sessions.iter().enumerate().map(async |(own, session)| {
+                let names = names(shared).chain([format!("first/{own}")]);
+                match round % 2 {
+                    0 => session.try_lock_all(names).await,
+                    _ => session.try_lock_all_for(names, Duration::ZERO).await,
+                }
+            });
+            let winners = try_join_all(tries).await?.into_iter().flatten().count();
+            assert_eq!(winners, 1, "{callers} callers, {shared} names, round {round}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+    Ok(())
+}
+
+/// A name below another one makes the condition of the transaction false, and a long transaction is refused.
+#[tokio::test]
+async fn free_names_are_locked_although_one_transaction_cannot_do_it() -> TestResult {
+    on(Etcd::start_with(&["--max-txn-ops=16"]), async |world: &World| {
+        let (ours, theirs) = (world.session().await?, world.session().await?);
+        let _below = theirs.mutex("ours/002/below").lock().await?;
+        for count in [4, 20] {
+            ours.try_lock_all(names(count)).await?.expect("they are free").unlock().await?;
+        }
+        let _permit = theirs.semaphore("ours/001", 2).acquire().await?;
+        let refused = ours.try_lock_all(names(4)).await;
+        assert!(matches!(refused, Err(Error::KindMismatch { .. })), "{refused:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// etcd allows 128 operations and as many conditions.
+#[tokio::test]
+async fn sixty_five_names_are_locked_in_two_revisions() -> TestResult {
+    on_etcd(async |world: &World| {
+        let guards = world.session().await?.lock_all(names(65)).await?;
+        assert_eq!(guards.guards().iter().map(Guard::token).collect::<BTreeSet<_>>().len(), 2);
+        Ok(guards.unlock().await?)
+    })
+    .await
+}

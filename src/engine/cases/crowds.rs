@@ -84,7 +84,7 @@ fn a_deletion_needs_no_credit() {
 fn three_names_are_locked_in_one_revision_and_released_in_the_next() {
     let mut world = World::new(Plan { elsewhere: 3, ..Plan::calm(&[Rule::MUTEX; 4], 1) });
     let before = world.etcd.store.revision;
-    play(&mut world, &[Acquire(0, Wait), Acquire(1, Try), Acquire(2, Wait), Share(0, None)]);
+    play(&mut world, &[Acquire(0, Wait), Acquire(1, Wait), Acquire(2, Wait), Share(0, None)]);
     world.calm_down();
     assert!((0..3).all(|t| world.holds(t)));
     play(&mut world, &[Release(0, AtOnce), Release(1, AtOnce), Release(2, AtOnce), Share(0, None)]);

@@ -1,4 +1,4 @@
-//! Stories of tries that meet keys of their own session.
+//! Stories of tries that meet keys of their own session, or share a transaction.
 
 use super::*;
 
@@ -40,4 +40,27 @@ fn a_waiter_is_not_behind_a_key_that_its_session_is_deleting() {
     assert!(!world.is_behind(1));
     world.calm_down();
     assert!(world.holds(1));
+}
+
+/// Its name may be taken, and the other request would then need a second round trip.
+#[test]
+fn a_try_shares_no_transaction_with_a_place_that_waits() {
+    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
+    play(&mut world, &[Acquire(0, Try), Acquire(1, Wait)]);
+    assert!(world.apply(Share(0, None)).is_none());
+}
+
+/// The first two tasks have the same name.
+#[test]
+fn tries_that_share_a_transaction_hold_all_or_none() {
+    for (is_taken, refusal) in [(false, None), (true, None), (false, Some(Failure::Never))] {
+        let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 3], 1) });
+        if is_taken {
+            play(&mut world, &[Acquire(0, Wait)]);
+            world.calm_down();
+        }
+        play(&mut world, &[Acquire(1, Try), Acquire(2, Try), Share(0, refusal)]);
+        world.calm_down();
+        assert_eq!([world.holds(1), world.holds(2)], [!is_taken && refusal.is_none(); 2]);
+    }
 }

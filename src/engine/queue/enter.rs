@@ -115,6 +115,7 @@ impl Queue {
             (Reply::Entered { created, at, listing }, _) => self.entered(context, request, created, at, listing),
             (Reply::Listed(listing), Op::CheckKind) => self.kind_checked(context, id, &listing),
             (Reply::Listed(listing), _) => self.peeked(context, id, &listing),
+            (Reply::Declined(met), _) => self.declined(context, id, &met),
             (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
             (Reply::Fenced(Some(found)), _) if found < request.fence => {
                 context.outputs.push(Output::EndLease(Loss::Rewound));
@@ -202,6 +203,13 @@ impl Queue {
             _ => Step::Enter,
         };
         self.take_step(id, step);
+    }
+
+    /// Ends a try that was to hold together with others. Only a try of its own finds out which kind of lock came first.
+    fn declined(&mut self, context: &mut Context, id: PlaceId, met: &[Listed]) {
+        let is_alike = met.iter().all(|listed| self.places[&id].rule.mismatch(listed.stated).is_none());
+        let end = if is_alike && self.is_taken(id, met) { End::NotFree } else { End::Declined };
+        self.end(context, id, end);
     }
 
     /// Returns whether somebody else is in the way of a try. A key of the session without a place was deleted after the list.

@@ -140,6 +140,7 @@ impl World {
                 place.mode != WaitMode::Wait
                     && (was_rewound || (place.asked..=self.etcd.store.revision).rev().any(was_full))
             }
+            End::Declined => place.mode != WaitMode::Wait,
             End::Refused => {
                 let is_mixed = self.plan.tasks.iter().any(|rule| rule.permits != self.plan.tasks[0].permits);
                 !place.is_granted && (is_mixed || self.ledger.denied.contains(&s))

@@ -7,6 +7,8 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::view::{PlaceView, Progress, Status};
@@ -31,6 +33,16 @@ pub(crate) struct Claim {
     waiting: Waiting,
 }
 
+/// What has become of tries that were to hold together.
+pub(crate) enum Together {
+    /// The first so many hold. The others were not tried.
+    Granted(Vec<Claim>),
+    /// Somebody else is in the way of one.
+    Taken,
+    /// Only single tries can tell: etcd refuses the transaction, or a key is in the way that may not count.
+    Undecided,
+}
+
 impl Claim {
     /// Makes no request.
     pub(crate) fn new(session: &Session, wish: Arc<Wish>) -> Self {
@@ -41,6 +53,27 @@ impl Claim {
             claim.waiting.under(&place.key);
         }
         claim
+    }
+
+    /// Tries several names in one transaction, and fails after `limit`.
+    pub(crate) async fn try_together(session: &Session, wishes: &[Arc<Wish>], limit: Duration) -> Result<Together> {
+        let core = session.core();
+        let Some(Ok(lease)) = core.lease().now_or_never() else { return Ok(Together::Undecided) };
+        let mut claims: Vec<_> = wishes.iter().map(|wish| Self::new(session, wish.clone())).collect();
+        let places = core.try_together(&lease, wishes);
+        claims.truncate(places.len());
+        for (claim, place) in claims.iter_mut().zip(&places) {
+            claim.place = Some(place.clone());
+        }
+        for (claim, place) in claims.iter().zip(&places) {
+            claim.waiting.under(&place.key);
+        }
+        try_join_all(claims.iter_mut().map(|claim| claim.reach_within(Progress::Granted, limit))).await?;
+        if !claims.is_empty() && claims.iter().all(|claim| claim.has_reached(Progress::Granted)) {
+            return Ok(Together::Granted(claims));
+        }
+        let is_taken = places.iter().any(|place| matches!(place.status().ended, Some((End::NotFree, _))));
+        Ok(if is_taken { Together::Taken } else { Together::Undecided })
     }
 
     pub(crate) fn place(&self) -> Option<&Arc<PlaceView>> {
@@ -70,7 +103,7 @@ impl Claim {
             }
             self.place = None;
             match end {
-                End::NotFree => return Ok(false),
+                End::NotFree | End::Declined => return Ok(false),
                 End::Refused => return Err(place.status().error.take().map_or(Error::Unknown, |error| *error)),
                 End::KeyGone | End::LeaseLost | End::Released => self.lost = created.map(|_| place.lease.id),
             }

@@ -17,7 +17,8 @@ use crate::sync::lock;
 impl Core {
     pub(super) fn post(self: &Arc<Self>, request: Arc<Request>) {
         let outbox = &self.driver.outbox;
-        if request.operations().is_none() || outbox.calls.load(Relaxed) == 0 {
+        // Tries in one bundle would hold all or none.
+        if request.operations().is_none() || request.is_try() || outbox.calls.load(Relaxed) == 0 {
             return self.launch(Bundle::of(request));
         }
         let mut collected = lock(&outbox.collected);
