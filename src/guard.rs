@@ -20,6 +20,7 @@ use crate::session::driver::view::{PlaceView, Status};
 use crate::session::lease::Lease;
 use crate::telemetry::Holding;
 use crate::token::FencingToken;
+use crate::workers::share_woken_task;
 use etcd_client::{Compare, CompareOp, Txn, TxnResponse};
 pub use lost::Lost;
 pub(crate) use lost::any;
@@ -300,7 +301,10 @@ impl Guard {
 
     /// Like dropping the guard, if others may still have a reference to it.
     pub(crate) fn abandon(&self) {
-        self.leave();
+        let was_last = self.leave();
+        if was_last {
+            share_woken_task();
+        }
     }
 
     /// Ends the hold if this is its last guard. Returns whether it was.

@@ -113,6 +113,7 @@ mod sync;
 mod telemetry;
 mod token;
 mod viewer;
+mod workers;
 
 #[cfg(any(doc, doctest))]
 pub mod guide;

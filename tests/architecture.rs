@@ -12,6 +12,7 @@ use std::path::Path;
 const LAYERS: &[(&str, &[&str])] = &[
     ("plain data", &["clock", "error", "kind", "name", "owner", "printable", "retry", "sync", "token"]),
     ("engine", &["engine"]),
+    ("runtime", &["workers"]),
     ("telemetry", &["telemetry"]),
     ("connection", &["reach"]),
     ("client", &["client"]),

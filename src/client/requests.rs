@@ -17,6 +17,7 @@ use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, ver
 use crate::reach::Reach;
 use crate::retry::{self, Delays};
 use crate::sync::lock;
+use crate::workers::share_woken_task;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 
 /// The largest reply that is accepted: as large as etcd sends any. etcd-client's own limit of 4 MiB refuses three
@@ -74,9 +75,21 @@ impl Requests {
         self.client.watch_client().max_decoding_message_size(MAX_REPLY)
     }
 
-    /// Makes a call under a time limit of ours, since the client may have none. The call is boxed, since a future of the
-    /// client takes some kilobytes, which every future around it would carry.
+    /// Makes a call under a time limit of ours, since the client may have none.
     pub(crate) fn call<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
+        &self,
+        call: F,
+    ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
+        self.call_in_own_task(call).map(|outcome| {
+            // The end of a call wakes the task of the connection, which also carries the renewals.
+            share_woken_task();
+            outcome
+        })
+    }
+
+    /// Does the same in a task that runs no code of the user. The call is boxed, since a future of the client takes some
+    /// kilobytes, which every future around it would carry.
+    pub(crate) fn call_in_own_task<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
         call: F,
     ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {

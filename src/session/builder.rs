@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::FutureExt as _;
 use tokio::sync::{Notify, watch as channel};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -24,6 +25,7 @@ use crate::client::endpoints::Endpoints;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::reach::Options;
+use crate::workers::Nudger;
 use crate::{name, telemetry};
 use etcd_client::{Client, ConnectOptions};
 
@@ -410,7 +412,8 @@ impl SessionBuilder {
         if let Some(direct) = direct {
             tokio::spawn(direct::socket::run(core.clone(), direct));
         }
-        core.spawn(driver::run(core.clone()));
+        let nudger = Nudger::of(&core.runtime);
+        core.spawn(driver::run(core.clone()).map(move |()| drop(nudger)));
         Ok(session)
     }
 }

@@ -132,7 +132,18 @@ impl Core {
         self.report_under(Some(&place.lease), |running| {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
-        self.driver.wake.notify_one();
+        // Not the sweeper: the task that this wakes runs on the caller's thread, when the caller waits.
+        let core = self.clone();
+        self.spawn(async move { core.release_given_up() });
+    }
+
+    /// Releases the places that nobody has taken over.
+    fn release_given_up(self: &Arc<Self>) {
+        self.report(|running| {
+            for place in take(&mut running.given_up).into_values().flatten() {
+                running.engine.release(place.id, &place.key, HandOver::AtOnce);
+            }
+        });
     }
 
     /// Returns whether a key that etcd has listed is one of the session's that neither waits nor holds any more.
@@ -359,7 +370,7 @@ fn plan_sweep(state: &mut DriverState, deferred: &mut Deferred) {
     }
 }
 
-/// The sweeper: it sweeps, waits for credit, and releases the places that nobody has taken over, until the session closes.
+/// The sweeper: it sweeps and waits for credit, until the session closes.
 pub(super) async fn run(core: Arc<Core>) {
     let mut timer = pin!(sleep(SWEEP));
     let mut is_set = false;
@@ -370,13 +381,7 @@ pub(super) async fn run(core: Arc<Core>) {
             Some(()) = OptionFuture::from(unpaid.map(|extra| core.budget.covers(extra))) => {
                 core.report(|_| ());
             }
-            () = core.driver.wake.notified() => {
-                core.report(|running| {
-                    for place in take(&mut running.given_up).into_values().flatten() {
-                        running.engine.release(place.id, &place.key, HandOver::AtOnce);
-                    }
-                });
-            }
+            () = core.driver.wake.notified() => {}
             () = &mut timer, if is_set => {
                 is_set = false;
                 core.driver_state().is_sweeping = false;

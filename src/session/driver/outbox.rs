@@ -1,18 +1,17 @@
 //! Collects the requests that a busy session makes at the same moment, so that they can share a transaction.
 //!
-//! No request waits for an answer or for a timer. If the session has no call on its way, a request goes at once. Otherwise
-//! it lets the tasks run that are ready: one reply often wakes many of them, and each makes its next request.
+//! No request waits for an answer, a timer or a certain thread. If the session has no call on its way, a request goes
+//! at once. Otherwise it lets the tasks run that are ready: one reply often wakes many of them, and each makes its next request.
 
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tokio::task::yield_now;
-
 use crate::engine::bundle::Bundle;
 use crate::engine::messages::Request;
 use crate::session::core::Core;
 use crate::sync::lock;
+use crate::workers::share_woken_task;
 
 impl Core {
     pub(super) fn post(self: &Arc<Self>, request: Arc<Request>) {
@@ -27,11 +26,12 @@ impl Core {
         drop(collected);
         if is_first {
             self.spawn(self.clone().send_collected());
+            // This puts it behind the tasks that are ready. After `yield_now`, it would wait for a thread that may be blocked.
+            share_woken_task();
         }
     }
 
     async fn send_collected(self: Arc<Self>) {
-        yield_now().await;
         let outbox = &self.driver.outbox;
         let requests = take(&mut *lock(&outbox.collected));
         for bundle in Bundle::pack(requests, outbox.limit.load(Relaxed)) {

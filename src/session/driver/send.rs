@@ -25,7 +25,7 @@ impl Core {
         self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
         self.spawn(async move {
-            let outcome = core.call(core.send(&bundle)).await;
+            let outcome = core.call_in_own_task(core.send(&bundle)).await;
             core.driver.outbox.calls.fetch_sub(1, Relaxed);
             let error = match outcome {
                 // After a rewind, no reply counts while the watch stream of the former history may still report.

@@ -1,0 +1,75 @@
+//! Keeps a task that blocks one worker of a tokio runtime from stopping the sessions, while other workers are free.
+//!
+//! tokio lets two things wait for a worker that is blocked:
+//!
+//! 1. All timers and sockets, if that worker drove them while the others slept (tokio #4730). A [`Nudger`] wakes another.
+//! 2. The task that the blocking task has woken or spawned last. [`share_woken_task`] lets another worker take it.
+//!
+//! A runtime with one thread gets neither. So a paused clock stays deterministic.
+
+use std::convert::Infallible;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, Weak};
+use std::thread;
+use std::time::Duration;
+
+use tokio::runtime::{Handle, Id, RuntimeFlavor};
+
+use crate::sync::lock;
+
+/// For so long at most, a blocked worker stops the timers and sockets of the others.
+const NUDGE: Duration = Duration::from_millis(100);
+
+/// The name of the thread. Linux shows 15 characters of it.
+const THREAD: &str = "tenure-nudger";
+
+static NUDGERS: Mutex<Vec<Weak<Nudger>>> = Mutex::new(Vec::new());
+
+/// A thread that spawns an empty task now and then. The worker that wakes up for it takes over the timers and sockets, if
+/// nobody drives them. All sessions of a runtime share the thread, and it ends with the last of them.
+pub(crate) struct Nudger {
+    runtime: Id,
+    /// Dropping it ends the thread.
+    _alive: Sender<Infallible>,
+}
+
+impl Nudger {
+    /// Returns `None` if the runtime has no second worker, or if the system allows no further thread.
+    pub(crate) fn of(runtime: &Handle) -> Option<Arc<Self>> {
+        if runtime.metrics().num_workers() == 1 {
+            return None;
+        }
+        let mut nudgers = lock(&NUDGERS);
+        nudgers.retain(|nudger| nudger.strong_count() > 0);
+        if let Some(shared) = nudgers.iter().filter_map(Weak::upgrade).find(|nudger| nudger.runtime == runtime.id()) {
+            return Some(shared);
+        }
+        let (alive, ended) = channel();
+        let nudged = runtime.clone();
+        let started = thread::Builder::new().name(THREAD.to_owned()).spawn(move || {
+            while ended.recv_timeout(NUDGE) == Err(RecvTimeoutError::Timeout) {
+                nudged.spawn(async {});
+            }
+        });
+        if let Err(error) = started {
+            drop(nudgers);
+            tracing::warn!(%error, "cannot start a thread: a task that blocks its worker can now stop the renewals");
+            return None;
+        }
+        let nudger = Arc::new(Self { runtime: runtime.id(), _alive: alive });
+        nudgers.push(Arc::downgrade(&nudger));
+        Some(nudger)
+    }
+}
+
+/// Lets other workers run the task that the present task has woken or spawned last. Call it before the caller's code goes on.
+///
+/// tokio keeps that task in a slot from which no other worker steals. An empty task takes the slot.
+pub(crate) fn share_woken_task() {
+    if tokio::task::try_id().is_some()
+        && let Ok(runtime) = Handle::try_current()
+        && runtime.runtime_flavor() == RuntimeFlavor::MultiThread
+    {
+        runtime.spawn(async {});
+    }
+}
