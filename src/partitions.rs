@@ -8,13 +8,13 @@
 
 mod assignment;
 mod partition;
+mod share;
 mod turns;
 mod view;
 
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::partition::Partition;
-use self::partition::{Ended, Replica, Wanted};
+use self::partition::{Ended, Replica};
+use self::share::Share;
 use self::turns::Turns;
 pub use self::view::Assignment;
 use self::view::{View, Views};
@@ -175,61 +176,37 @@ impl Partitions {
         };
         let work = Mutex::new(work);
         let mut running = FuturesUnordered::new();
-        let mut wanted: HashMap<usize, Arc<Wanted>> = HashMap::new();
-        let mut pauses: HashMap<usize, Delays> = HashMap::new();
-        let mut views = Views::new(session.core(), self.group.queue.name()?, self.count);
+        let mut pauses: HashMap<u32, Delays> = HashMap::new();
+        let views = Views::new(session.core(), self.group.queue.name()?, self.count);
+        let mut share = Share::follow(session.core(), views, number, &shutdown);
         let ended = loop {
-            let view = tokio::select! {
+            tokio::select! {
                 biased;
                 () = shutdown.cancelled() => break Ok(()),
                 () = session.core().closing() => break Err(Error::Closed),
-                Some((partition, ended)) = running.next() => {
-                    wanted.remove(&partition);
+                Some((index, ended)) = running.next() => {
                     match ended {
                         Ok(Ended::TooSoon) => {
-                            pauses.entry(partition).or_insert_with(retry::delays);
+                            pauses.entry(index).or_insert_with(retry::delays);
                         }
                         Ok(Ended::InGoodOrder) => {
-                            pauses.remove(&partition);
+                            pauses.remove(&index);
                         }
                         Err(error) => break Err(error),
                     }
-                    // What was seen before does not tell whose it is now.
-                    views.read_again();
-                    continue;
+                    share.give_up(index);
                 }
                 // Busy work has used up the budget by now.
-                view = unconstrained(views.next()) => match view {
-                    Ok(view) => view,
+                Some(new) = unconstrained(share.next()) => match new {
+                    Ok((index, ours)) => {
+                        let pause = pauses.get_mut(&index).map(Delays::next).unwrap_or_default();
+                        running.push(replica.serve(index, ours, pause, &work).map(move |ended| (index, ended)));
+                    }
                     Err(error) => break Err(error),
                 },
-            };
-            // A member whose key is gone for a moment stays with what it has.
-            let Some(me) = view.find((session.lease_id(), number)) else { continue };
-            if let Err(error) = view.check_count(self.count) {
-                break Err(error);
-            }
-            for (index, assigned) in (0..).zip(view.assigned()) {
-                let partition = index as usize;
-                match wanted.get(&partition) {
-                    None if assigned == Some(me) => {
-                        let ours = wanted.entry(partition).or_default().clone();
-                        let pause = pauses.get_mut(&partition).map(Delays::next).unwrap_or_default();
-                        running.push(replica.serve(index, ours, pause, &work).map(move |ended| (partition, ended)));
-                    }
-                    Some(ours) if assigned != Some(me) => {
-                        let waits = !ours.holds.load(Ordering::Relaxed);
-                        if waits || view.newest(partition).is_some_and(|newest| newest != me) {
-                            ours.stop.cancel();
-                        }
-                    }
-                    _ => {}
-                }
             }
         };
-        for ours in wanted.values() {
-            ours.stop.cancel();
-        }
+        drop(share);
         // Renewals move the deadline, also while etcd refuses everything else.
         let overdue = sleep(session.deadline().remaining().saturating_add(self.grace));
         // The others can ask for its partitions at once. The group is empty only when all work has ended.

@@ -32,10 +32,15 @@ async fn isolated(etcd: &Etcd, ttl: Duration) -> TestResult<Session> {
 /// The threads of isolated sessions in this process.
 #[cfg(target_os = "linux")]
 fn threads() -> usize {
+    threads_named("tenure-renewal")
+}
+
+#[cfg(target_os = "linux")]
+fn threads_named(wanted: &str) -> usize {
     use std::fs;
     let tasks = fs::read_dir("/proc/self/task").expect("it is there");
     let names = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
-    names.filter(|name| name.trim() == "tenure-renewal").count()
+    names.filter(|name| name.trim() == wanted).count()
 }
 
 /// Every worker is blocked for three times the TTL, beside a session as it is by default.
@@ -210,6 +215,32 @@ async fn thread_and_connection_end_with_the_session() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// It wakes a worker, in case another one is blocked.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_sessions_of_a_runtime_share_one_thread_that_ends_with_the_last() -> TestResult {
+    let outer = runtime(1);
+    let _alone = outer.block_on(THREADS.write());
+    let nudgers = async |count| equals("threads", count, async || threads_named("tenure-nudger")).await;
+    let etcd = outer.block_on(Etcd::start())?;
+    let _with_one_worker = outer.block_on(etcd.session(LONG))?;
+    let inner = runtime(2);
+    inner.block_on(async {
+        let (closed, dropped) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+        nudgers(1).await;
+        closed.close().await?;
+        nudgers(1).await;
+        drop(dropped);
+        nudgers(0).await;
+        TestResult::Ok(())
+    })?;
+    let _outlives_its_runtime = inner.block_on(etcd.session(LONG))?;
+    outer.block_on(nudgers(1));
+    drop(inner);
+    outer.block_on(nudgers(0));
+    Ok(())
 }
 
 /// Losses are survived as by any session, over the connection that is its own.

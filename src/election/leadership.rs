@@ -12,6 +12,7 @@ use crate::lock::grant::{Grant, Seal};
 use crate::session::Health;
 use crate::session::own_key::writer::{KeyWriter, Unwritten};
 use crate::telemetry::Counted;
+use crate::workers::share_woken_task;
 
 /// One term as leader, from the election until you resign or lose it.
 ///
@@ -30,7 +31,12 @@ pub struct Leadership {
 
 impl Grant for Leadership {
     fn of(guard: Guard, _: Seal) -> Self {
-        let ending = CancellationToken::new();
+        Self::new(guard, CancellationToken::new())
+    }
+}
+
+impl Leadership {
+    pub(super) fn new(guard: Guard, ending: CancellationToken) -> Self {
         let ended = guard.ended();
         let mut health = guard.session().health();
         // Fires however the task ends: with its runtime, at the worst.
@@ -49,6 +55,7 @@ impl Grant for Leadership {
                 () = fails => {}
             }
         });
+        share_woken_task();
         let key = KeyWriter::existing(guard.key().to_owned(), guard.token().0, guard.lease());
         let proclaimed = tokio::sync::Mutex::new(key);
         Self {
@@ -59,9 +66,7 @@ impl Grant for Leadership {
             is_outranked: AtomicBool::new(false),
         }
     }
-}
 
-impl Leadership {
     /// Returns a token that is cancelled when the term is about to end. Give it to tasks that must not outlive the
     /// term.
     ///

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{Election, Leadership};
+use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, WorkEnd};
 use crate::retry;
@@ -206,11 +207,13 @@ impl Election {
             let term = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(None),
-                term = self.campaign(value.clone()) => Arc::new(term?),
+                guard = self.queue.lock(Rule::ELECTION, value.clone()) => {
+                    Arc::new(Leadership::new(guard?, shutdown.child_token()))
+                }
                 never = self.preference.stand(&self.queue, probation) => match never {},
             };
             let elected = Instant::now();
-            let (outcome, resigned) = self.lead(term, &shutdown, &mut work).await;
+            let (outcome, resigned) = self.lead(term, &mut work).await;
             if let WorkEnd::Panicked(panic) = outcome {
                 let message = panic.message();
                 tracing::error!(name = self.name(), message, "the work of a leader has panicked");
@@ -233,29 +236,19 @@ impl Election {
     }
 
     /// Runs the work of one term, and resigns.
-    async fn lead<F, Fut>(
-        &self,
-        term: Arc<Leadership>,
-        shutdown: &CancellationToken,
-        work: &mut F,
-    ) -> (WorkEnd<Fut::Output>, Result<()>)
+    async fn lead<F, Fut>(&self, term: Arc<Leadership>, work: &mut F) -> (WorkEnd<Fut::Output>, Result<()>)
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future,
     {
         tracing::info!(name = term.name(), token = %term.token(), "elected");
-        let stop = async {
-            tokio::select! {
-                () = shutdown.cancelled() => {}
-                () = self.outranked(&term) => {}
-            }
-        };
+        self.end_when_outranked(term.clone());
         let work = async {
             self.shared.term.send_replace(Arc::downgrade(&term));
             work(term.clone()).await
         };
         let runner = Runner::under(&term).ending(&term.ending).grace(self.grace);
-        let outcome = runner.run(stop, work).await;
+        let outcome = runner.run(work).await;
         match runner.release_after(self.prepare_resignation(&term)).await {
             // The work may have handed the leadership over.
             Ok(()) | Err(Error::Lost(Loss::Released)) => {
@@ -267,5 +260,18 @@ impl Election {
                 (outcome, Err(error))
             }
         }
+    }
+
+    /// Starts the task that ends the term for a higher priority. The task ends when `ending` has fired.
+    fn end_when_outranked(&self, term: Arc<Leadership>) {
+        let preference = self.preference;
+        let queue = self.queue.clone();
+        self.queue.session().core().spawn(async move {
+            tokio::select! {
+                biased;
+                () = term.ending.cancelled() => {}
+                () = preference.outranked(&queue, &term) => term.ending.cancel(),
+            }
+        });
     }
 }

@@ -7,6 +7,7 @@
 //! 4. Work that gets no `ending` cannot be told anything. It goes on in jeopardy, and whatever it returns counts.
 //! 5. What can end the work is polled before the work, and outside tokio's budget. Busy work uses up that budget.
 //! 6. A panic ends only the work.
+//! 7. `ending` fires without the task of the work, which may compute or block its thread.
 
 use std::any::Any;
 use std::future::{Future, pending, ready};
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Guard, Lost, any};
 use crate::error::{Error, Loss, Result};
+use crate::workers::share_woken_task;
 
 /// How work has ended.
 pub(crate) enum WorkEnd<T> {
@@ -51,8 +53,17 @@ impl Panic {
 pub(crate) struct Runner<'a> {
     /// Never empty, and all of one session.
     guards: &'a [Guard],
-    ending: Option<&'a CancellationToken>,
+    stop: Stop<'a>,
     grace: Duration,
+}
+
+/// What begins the grace period of the work.
+#[derive(Clone, Copy)]
+enum Stop<'a> {
+    Never,
+    /// The work does not know this token.
+    Shutdown(&'a CancellationToken),
+    Ending(&'a CancellationToken),
 }
 
 impl<'a> Runner<'a> {
@@ -61,12 +72,19 @@ impl<'a> Runner<'a> {
     }
 
     pub(crate) fn under_all(guards: &'a [Guard]) -> Self {
-        Self { guards, ending: None, grace: Duration::ZERO }
+        Self { guards, stop: Stop::Never, grace: Duration::ZERO }
     }
 
-    /// Sets the token that tells the work to end. If somebody else cancels it, the grace period begins, too.
+    /// Sets the token that tells the work to end, and begins the grace period. The runner cancels it in jeopardy and at a
+    /// loss. Make it a child of the shutdown token: then no work sees the shutdown before its `ending` has fired.
     pub(crate) fn ending(mut self, ending: &'a CancellationToken) -> Self {
-        self.ending = Some(ending);
+        self.stop = Stop::Ending(ending);
+        self
+    }
+
+    /// Sets the token that begins the grace period of work without an `ending`.
+    pub(crate) fn until(mut self, shutdown: &'a CancellationToken) -> Self {
+        self.stop = Stop::Shutdown(shutdown);
         self
     }
 
@@ -75,18 +93,21 @@ impl<'a> Runner<'a> {
         self
     }
 
-    /// Runs `work`, which has to end once `stop` completes. When this returns, the work is dropped and its `ending` has
-    /// fired. Call the user's closure inside of `work`, so that the rules cover that call, too.
-    pub(crate) async fn run<F: Future>(&self, stop: impl Future<Output = ()>, work: F) -> WorkEnd<F::Output> {
-        let _ending = self.ending.map(|ending| ending.clone().drop_guard());
-        // Boxed, because each future around them would carry a copy.
-        let mut stop = Box::pin(unless(self.told_to_end(), Box::pin(stop)).map(drop));
+    /// Runs `work`. When this returns, the work is dropped and its `ending` has fired. Call the user's closure inside of
+    /// `work`, so that the rules cover that call, too.
+    pub(crate) async fn run<F: Future>(&self, work: F) -> WorkEnd<F::Output> {
+        let ending = if let Stop::Ending(ending) = self.stop { Some(ending) } else { None };
+        let _ending = ending.map(|ending| ending.clone().drop_guard());
+        // Boxed, because each future around it would carry a copy.
         let work = AssertUnwindSafe(Box::pin(work)).catch_unwind();
         let running = async {
             let safe = pin!(unconstrained(self.guards[0].session.core().safe()));
-            unless(&mut stop, safe).await?;
-            Some(match unless(self.grace_period(stop), work).await? {
-                Ok(output) if self.ending.is_some_and(CancellationToken::is_cancelled) => WorkEnd::Heeded(output),
+            unless(self.stopped(), safe).await?;
+            if let Some(ending) = ending {
+                self.fire_in_trouble(ending.clone());
+            }
+            Some(match unless(self.grace_period(), work).await? {
+                Ok(output) if ending.is_some_and(CancellationToken::is_cancelled) => WorkEnd::Heeded(output),
                 Ok(output) => WorkEnd::Finished(output),
                 Err(panic) => WorkEnd::Panicked(Panic(panic)),
             })
@@ -96,7 +117,7 @@ impl<'a> Runner<'a> {
 
     /// Runs work that only a loss can stop, and returns its output. A panic goes on after the holds are released.
     pub(crate) async fn complete<F: Future>(&self, work: F) -> Result<F::Output> {
-        let panic = match self.run(pending(), work).await {
+        let panic = match self.run(work).await {
             WorkEnd::Finished(output) | WorkEnd::Heeded(output) => return Ok(output),
             WorkEnd::Dropped => return Err(Lost::of(self.guards).await.into()),
             WorkEnd::Panicked(panic) => panic,
@@ -126,23 +147,32 @@ impl<'a> Runner<'a> {
         unconstrained(release(&self.guards[0], preparation)).await
     }
 
-    async fn told_to_end(&self) {
-        match self.ending {
-            Some(ending) => ending.cancelled().await,
-            None => pending().await,
+    /// Starts the task that fires `ending` if renewals fail or a hold ends. The task ends when `ending` has fired.
+    fn fire_in_trouble(&self, ending: CancellationToken) {
+        let session = &self.guards[0].session;
+        let mut health = session.health();
+        let ended = any_ended(self.guards);
+        session.core().spawn(async move {
+            tokio::select! {
+                () = ending.cancelled() => {}
+                () = ended => {}
+                _ = health.wait_for(|health| !health.is_safe()) => {}
+            }
+            ending.cancel();
+        });
+        share_woken_task();
+    }
+
+    async fn stopped(&self) {
+        match self.stop {
+            Stop::Shutdown(stop) | Stop::Ending(stop) => stop.cancelled().await,
+            Stop::Never => pending().await,
         }
     }
 
-    /// Waits until running work has to end, tells it, and completes when its time is up.
-    async fn grace_period(&self, stop: impl Future<Output = ()>) {
-        let mut health = self.guards[0].session.health();
-        tokio::select! {
-            () = stop => {}
-            _ = health.wait_for(|health| !health.is_safe()), if self.ending.is_some() => {}
-        }
-        if let Some(ending) = self.ending {
-            ending.cancel();
-        }
+    /// Completes when the time of running work is up.
+    async fn grace_period(&self) {
+        self.stopped().await;
         sleep(self.grace).await;
     }
 }
@@ -184,9 +214,13 @@ pub(crate) async fn after_work(
 /// Runs `future` until it completes, or one of the holds ends. Closing the session waits until `future` is dropped.
 pub(crate) async fn while_held<F: Future>(guards: &[Guard], future: F) -> Option<F::Output> {
     let _running = guards[0].session.core().runs.token();
-    let ended = any(guards.iter().map(|guard| Box::pin(guard.ended())).collect());
     let future = pin!(future);
-    unless(ended, future).await
+    unless(any_ended(guards), future).await
+}
+
+/// Completes when one of the holds has ended. That is known before its reason.
+pub(crate) fn any_ended(guards: &[Guard]) -> impl Future<Output = ()> + Send + use<> {
+    any(guards.iter().map(|guard| Box::pin(guard.ended())).collect())
 }
 
 /// Runs `future` unless `watched` completes first. This is no `select!`, which polls nothing once the budget is used up.

@@ -15,8 +15,8 @@ use crate::clock::Deadline;
 use crate::engine::messages::{Limits, WaitMode};
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result, code};
-use crate::guard::runner::{Runner, while_held};
-use crate::guard::{Guard, Lost, any, fenced};
+use crate::guard::runner::{Runner, any_ended, while_held};
+use crate::guard::{Guard, Lost, fenced};
 use crate::lock::mutex::Mutex;
 use crate::lock::queue_handle::ANSWER;
 use crate::session::Session;
@@ -302,11 +302,9 @@ impl Gathered {
 
 /// Runs `future`, and fails as soon as one of the locks is lost.
 async fn unless_lost<F: Future>(guards: &[Guard], future: F) -> Result<F::Output> {
-    // The end of a hold is known before its reason.
-    let ended = any(guards.iter().map(|guard: &Guard| Box::pin(guard.ended())).collect());
     tokio::select! {
         biased;
-        () = ended => Err(Lost::of(guards).await.into()),
+        () = any_ended(guards) => Err(Lost::of(guards).await.into()),
         output = future => Ok(output),
     }
 }

@@ -61,9 +61,8 @@ impl fmt::Debug for Partition {
 }
 
 /// A partition that this replica wants or has.
-#[derive(Default)]
 pub(super) struct Wanted {
-    /// It is another's now.
+    /// It is another's now, or the replica stops.
     pub(super) stop: CancellationToken,
     pub(super) holds: AtomicBool,
 }
@@ -102,7 +101,7 @@ impl Replica {
         let Some(guard) = unconstrained(wanted.stop.run_until_cancelled(self.acquire(index, pause))).await else {
             return Ok(Ended::InGoodOrder);
         };
-        let partition = Arc::new(Partition { guard: guard?, index, ending: CancellationToken::new() });
+        let partition = Arc::new(Partition { guard: guard?, index, ending: wanted.stop.child_token() });
         let begun = Instant::now();
         let work = async {
             wanted.holds.store(true, Ordering::Relaxed);
@@ -110,7 +109,7 @@ impl Replica {
             self.turns.take(work).await;
         };
         let runner = Runner::under(&partition).ending(&partition.ending).grace(self.grace);
-        let by_itself = match runner.run(wanted.stop.cancelled(), work).await {
+        let by_itself = match runner.run(work).await {
             WorkEnd::Finished(()) => true,
             WorkEnd::Heeded(()) | WorkEnd::Dropped => false,
             WorkEnd::Panicked(panic) => {

@@ -131,6 +131,10 @@ impl Views {
         Self { watch, name, count, not_before: Instant::now(), joined: 0, act_by: None }
     }
 
+    pub(super) fn count(&self) -> u32 {
+        self.count
+    }
+
     /// Lets the next call read, whether or not anything has changed.
     pub(super) fn read_again(&mut self) {
         self.watch.read_again();

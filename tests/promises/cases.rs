@@ -273,6 +273,22 @@ async fn work_that_hears_the_shutdown_and_fails_uses_up_no_try() -> TestResult {
     Ok(())
 }
 
+/// The shutdown comes while the work computes, and the work looks at the service's own token.
+#[tokio::test(start_paused = true)]
+async fn a_slot_that_the_shutdown_has_broken_off_is_tried_again() -> TestResult {
+    let etcd = distant_etcd();
+    let job = etcd.session(TTL).await?.once("job").grace(TTL);
+    let due = SystemTime::now() - HOUR;
+    let shutdown = &CancellationToken::new();
+    let work = |_| async move {
+        shutdown.cancel();
+        Ok::<_, Error>(())
+    };
+    job.claim_at([due])?.run(shutdown.clone(), work).await?;
+    assert!(etcd.session(TTL).await?.once("job").claim_at([due])?.next().await?.is_some());
+    Ok(())
+}
+
 /// With `every`, the compiler says of each that `Send` "is not general enough".
 #[tokio::test(start_paused = true)]
 async fn a_schedule_can_be_spawned_with_work_that_borrows() -> TestResult {

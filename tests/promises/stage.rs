@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tenure::etcd_client::{Client, GetOptions};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{
     Election, Group, Mutex, NumberPool, Once, Partitions, ReentrantMutex, RwLock, Semaphore, Session, Viewer,
 };
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use tokio::task::coop::{consume_budget, has_budget_remaining};
-use tokio::time::{Instant, advance};
+use tokio::time::{Instant, advance, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -27,7 +27,7 @@ use crate::common::{LONG, soon};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// Of the sessions in virtual time.
+/// Of the sessions in virtual time, and of those whose workers are blocked.
 pub(crate) const TTL: Duration = Duration::from_secs(10);
 
 /// How long a request and its answer take in virtual time.
@@ -59,6 +59,28 @@ pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl Asyn
             (call, AssertUnwindSafe(cell(stage)).catch_unwind().await.is_ok())
         };
         judge("etcd", join_all(CALLS.iter().filter(|call| exception(call).is_none()).map(passes)).await);
+    });
+}
+
+/// Tests a row on a real etcd. Each replica has a runtime with two workers, where nothing else happens. The cell itself runs
+/// on another runtime, so it wakes neither of them.
+pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
+    const SIDE_BY_SIDE: usize = 36;
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let etcd = Arc::new(Backend::Real(Etcd::start().await.unwrap()));
+        let passes = async |call| {
+            let workers = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+            let backend = etcd.clone();
+            let session = workers.spawn(async move { backend.session(TTL).await.unwrap() }).await.unwrap();
+            let mut stage = Stage::with(session, etcd.clone(), call, options).await;
+            stage.runtime = workers.handle().clone();
+            let caller = stage.caller.clone();
+            let has_passed = AssertUnwindSafe(cell(stage)).catch_unwind().await.is_ok();
+            caller.order.send_replace(Order::Wait);
+            workers.shutdown_background();
+            (call, has_passed)
+        };
+        judge("etcd", stream::iter(columns(exception)).map(passes).buffer_unordered(SIDE_BY_SIDE).collect().await);
     });
 }
 
@@ -108,6 +130,8 @@ pub(crate) struct Stage {
     pub(crate) caller: Arc<Caller>,
     pub(crate) client: Client,
     etcd: Arc<Backend>,
+    /// Where the call runs.
+    pub(crate) runtime: Handle,
 }
 
 pub(crate) type Running = AbortOnDropHandle<Returned>;
@@ -120,11 +144,15 @@ impl Stage {
     }
 
     async fn on(etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
+        let ttl = if matches!(*etcd, Backend::Fake(_)) { TTL } else { LONG };
+        Self::with(etcd.session(ttl).await.unwrap(), etcd, call, options).await
+    }
+
+    async fn with(session: Session, etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
         let is_virtual = matches!(*etcd, Backend::Fake(_));
-        let session = etcd.session(if is_virtual { TTL } else { LONG }).await.unwrap();
         let caller = Caller {
             name: call.name.to_owned(),
-            election: session.election(call.name).grace(options.grace),
+            election: session.election(call.name).grace(options.grace).min_term(SECOND),
             session,
             options,
             is_virtual,
@@ -132,7 +160,7 @@ impl Stage {
             order: watch::Sender::new(Order::Wait),
             runs: watch::Sender::default(),
         };
-        Self { call, caller: Arc::new(caller), client: etcd.client().await.unwrap(), etcd }
+        Self { call, caller: Arc::new(caller), client: etcd.client().await.unwrap(), etcd, runtime: Handle::current() }
     }
 
     /// Returns the same call in another replica.
@@ -146,7 +174,7 @@ impl Stage {
     }
 
     pub(crate) fn start(&self) -> Running {
-        AbortOnDropHandle::new(tokio::spawn((self.call.start)(self.caller.clone())))
+        AbortOnDropHandle::new(self.runtime.spawn((self.call.start)(self.caller.clone())))
     }
 
     /// Starts the call, and returns when its work runs.
@@ -194,6 +222,10 @@ pub(crate) enum Order {
     Wait,
     /// It never waits for anything that is not ready.
     BeBusy,
+    /// It blocks its thread until the next order.
+    Block,
+    /// The same, after a timer has woken it. Then its worker is the one that drove the timers.
+    BlockLater,
     Return,
     ReturnAtEnding,
     Panic,
@@ -239,6 +271,11 @@ impl Caller {
         match order {
             Order::Wait => pending().await,
             Order::BeBusy => busy(|| take_time(self.is_virtual)).await,
+            Order::Block => self.block(),
+            Order::BlockLater => {
+                sleep(SECOND / 2).await;
+                self.block();
+            }
             Order::Return => {}
             Order::ReturnAtEnding => run.ending.cancelled().await,
             Order::Panic => {
@@ -246,6 +283,12 @@ impl Caller {
                 self.order.send_replace(Order::Wait);
                 panic!("{OUTPUT}");
             }
+        }
+    }
+
+    pub(crate) fn block(&self) {
+        while matches!(*self.order.borrow(), Order::Block | Order::BlockLater) {
+            std::thread::sleep(ROUND_TRIP);
         }
     }
 

@@ -20,7 +20,7 @@ const SHARED: Options = Options { count: 2, ..GRACEFUL };
 /// Shows that work was not dropped because its grace period was over.
 const PATIENT: Options = Options { grace: Duration::MAX, ..USUAL };
 
-fn without_work(call: &Call) -> Option<&'static str> {
+pub(crate) fn without_work(call: &Call) -> Option<&'static str> {
     (!call.runs_work()).then_some("it runs no work")
 }
 
@@ -28,7 +28,7 @@ fn without_shutdown(call: &Call) -> Option<&'static str> {
     without_work(call).or((!call.has_shutdown()).then_some("it has no shutdown token"))
 }
 
-fn without_ending(call: &Call) -> Option<&'static str> {
+pub(crate) fn without_ending(call: &Call) -> Option<&'static str> {
     without_work(call).or((!call.has_ending()).then_some("its work gets no `ending`, and runs until the hold is lost"))
 }
 
@@ -164,7 +164,7 @@ async fn has_to_move(stage: Stage, order: Order) {
     assert_eq!(stepped_down.unwrap(), stage.call.kind != Kind::Partitions);
 }
 
-fn without_moves(call: &Call) -> Option<&'static str> {
+pub(crate) fn without_moves(call: &Call) -> Option<&'static str> {
     without_ending(call).or((call.kind == Kind::Schedule).then_some("a slot never moves"))
 }
 

@@ -39,8 +39,8 @@ impl ScheduledSlot {
         self.slot.id()
     }
 
-    /// Returns a token that is cancelled when the work has to stop: at shutdown, or if renewals fail. It is cancelled at
-    /// the latest when the work has ended.
+    /// Returns a token that is cancelled when the work has to stop: at shutdown, if renewals fail, or if the lock is
+    /// lost. It is cancelled at the latest when the work has ended.
     #[must_use]
     pub fn ending(&self) -> CancellationToken {
         self.ending.child_token()
@@ -116,7 +116,7 @@ impl Schedule<'_> {
     {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
-            let outcome = runner.run(shutdown.cancelled(), async { work(slot.clone()).await.map_err(text) }).await;
+            let outcome = runner.run(async { work(slot.clone()).await.map_err(text) }).await;
             settle(&slot, outcome, &shutdown).await?;
         }
         Ok(())
@@ -129,8 +129,8 @@ impl Schedule<'_> {
         mut work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
     ) -> Result<()> {
         while let Some(slot) = self.next_before(&shutdown).await? {
-            let runner = Runner::under(&slot).grace(self.job.grace);
-            let outcome = runner.run(shutdown.cancelled(), async { work(slot.due).await.map_err(text) }).await;
+            let runner = Runner::under(&slot).until(&shutdown).grace(self.job.grace);
+            let outcome = runner.run(async { work(slot.due).await.map_err(text) }).await;
             settle(&slot, outcome, &shutdown).await?;
         }
         Ok(())
@@ -142,7 +142,7 @@ impl Schedule<'_> {
             () = shutdown.cancelled() => None,
             next = self.next() => next?,
         };
-        Ok(next.map(|(due, slot)| Arc::new(ScheduledSlot { slot, due, ending: CancellationToken::new() })))
+        Ok(next.map(|(due, slot)| Arc::new(ScheduledSlot { slot, due, ending: shutdown.child_token() })))
     }
 }
 

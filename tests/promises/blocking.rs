@@ -1,0 +1,173 @@
+//! The rows for a task that blocks one of the runtime's workers. It harms only itself.
+
+use std::pin::pin;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::select;
+use tenure::Health;
+use tenure::testing::{Etcd, FakeEtcd};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use crate::calls::{Call, Kind};
+use crate::common::{LONG, TestResult, soon, until};
+use crate::stage::{Order, Run, Running, SECOND, Stage, USUAL, on_workers};
+use crate::working::{without_ending, without_moves, without_work};
+
+/// The work gets its order first, so that it blocks in the poll in which it begins.
+async fn start_blocking(stage: &Stage, order: Order) -> (Running, Run) {
+    stage.order(order);
+    (stage.start(), stage.run(0).await)
+}
+
+async fn is_renewed(stage: Stage, order: Order) {
+    let _running = start_blocking(&stage, order).await;
+    let session = &stage.caller.session;
+    // The first may come before the work blocks.
+    for _ in 0..2 {
+        let deadline = session.deadline();
+        until("the lease is renewed", async || session.deadline() != deadline).await;
+        assert!(session.deadline() > deadline, "{}: the lease is lost", stage.call.name);
+    }
+}
+
+#[test]
+fn the_lease_is_renewed_while_work_blocks_from_its_start() {
+    on_workers(without_work, USUAL, async |stage| is_renewed(stage, Order::Block).await);
+}
+
+#[test]
+fn the_lease_is_renewed_while_work_blocks_the_worker_that_drove_the_timers() {
+    on_workers(without_work, USUAL, async |stage| is_renewed(stage, Order::BlockLater).await);
+}
+
+/// tokio runs the task that was woken last on the same thread. That must be none of the session's.
+#[test]
+fn other_names_are_served_while_a_task_blocks_after_its_call() {
+    let exception = |call: &Call| match call.name {
+        _ if !matches!(call.kind, Kind::Waits | Kind::With) => Some("it does not return by itself"),
+        "Group::wait_for" | "Guard::lost" | "MultiGuard::lost" => Some("it does not return by itself"),
+        "Session::close" => Some("the session has ended"),
+        _ => None,
+    };
+    on_workers(exception, USUAL, async |stage| {
+        let (returned, has_returned) = oneshot::channel();
+        let (call, caller) = (stage.call, stage.caller.clone());
+        let (_blocked, unblocked) = mpsc::channel::<()>();
+        stage.order(Order::Return);
+        stage.runtime.spawn(async move {
+            let _kept = (call.start)(caller).await;
+            let _ = returned.send(());
+            let _ = unblocked.recv();
+        });
+        soon("it returns", has_returned).await.unwrap();
+
+        let name = format!("{}-other", call.name);
+        let held = stage.rival().await.caller.session.mutex(&name).lock().await.unwrap();
+        let session = &stage.caller.session;
+        let lease = session.lease_id();
+        let mut ticket = stage.within(SECOND, "another name is queued", session.mutex(&name).enqueue()).await.unwrap();
+        held.unlock().await.unwrap();
+        let guard = stage.within(SECOND, "another name is granted", ticket.granted()).await.unwrap();
+        // Only a sweep opens the watch of a key that has not waited.
+        let free = session.mutex(format!("{name}-free")).lock().await.unwrap();
+        stage.client.clone().delete(free.key(), None).await.unwrap();
+        stage.within(SECOND, "a loss is noticed", free.lost()).await;
+        assert_eq!(guard.lease(), lease);
+    });
+}
+
+#[test]
+fn work_that_blocks_hears_of_the_shutdown() {
+    on_workers(without_ending, USUAL, async |stage| {
+        let (_running, run) = start_blocking(&stage, Order::Block).await;
+        stage.caller.shutdown.cancel();
+        assert!(run.ending.is_cancelled());
+    });
+}
+
+#[test]
+fn work_that_blocks_hears_of_a_loss() {
+    on_workers(without_ending, USUAL, async |stage| {
+        let (_running, run) = start_blocking(&stage, Order::Block).await;
+        for key in stage.keys().await {
+            stage.client.clone().delete(key, None).await.unwrap();
+        }
+        stage.within(SECOND, "`ending` fires", run.ending.cancelled()).await;
+        assert!(stage.caller.session.health().borrow().is_safe());
+    });
+}
+
+#[test]
+fn work_that_blocks_hears_that_its_hold_has_to_move() {
+    on_workers(without_moves, USUAL, async |stage| {
+        let (_running, run) = start_blocking(&stage, Order::Block).await;
+        let rival = stage.rival().await;
+        let name = &stage.caller.name;
+        // The only partition moves to the replica that is far heavier.
+        let _better = match stage.call.kind {
+            Kind::Partitions => {
+                let partitions = rival.caller.session.partitions(name, 1).weight(100);
+                tokio::spawn(partitions.run("", CancellationToken::new(), |_| std::future::pending()))
+            }
+            _ => {
+                let election = rival.caller.session.election(name).priority(1).min_term(Duration::ZERO);
+                tokio::spawn(election.run("", CancellationToken::new(), |_| std::future::pending()))
+            }
+        };
+        stage.within(SECOND, "`ending` fires", run.ending.cancelled()).await;
+        assert!(stage.caller.session.health().borrow().is_safe());
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn work_that_blocks_hears_of_jeopardy() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(6 * SECOND).await?;
+    let (began, mut endings) = tokio::sync::mpsc::unbounded_channel();
+    let (_blocked, unblocked) = mpsc::channel::<()>();
+    let running = session.partitions("p", 1).run("", CancellationToken::new(), move |partition| {
+        let _ = began.send(partition.ending());
+        let _ = unblocked.recv();
+        async {}
+    });
+    let _running = tokio::spawn(running);
+    let ending = soon("the work begins", endings.recv()).await.ok_or("it has returned")?;
+    etcd.freeze();
+    let mut health = session.health();
+    let lost = pin!(health.wait_for(|health| matches!(health, Health::Lost(_))));
+    soon("something ends", select(pin!(ending.cancelled()), lost)).await;
+    assert!(ending.is_cancelled() && !session.deadline().has_passed());
+    Ok(())
+}
+
+/// While a call is on its way, requests are collected. The task that sends them must not wait for the first one's thread.
+#[test]
+fn a_guard_is_released_and_other_names_are_locked_while_its_owner_blocks() -> TestResult {
+    let workers = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    workers.block_on(async {
+        let etcd = Etcd::start().await?;
+        let (ours, theirs) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+        let guard = ours.mutex("report").lock().await?;
+        let (first, second) = (ours.mutex("first"), ours.mutex("second"));
+        let (mut first, mut second) = (pin!(first.lock()), pin!(second.lock()));
+        etcd.pause(0)?;
+        assert!(first.as_mut().now_or_never().is_none());
+        let (dropped, is_dropped) = oneshot::channel();
+        let (_blocked, unblocked) = mpsc::channel::<()>();
+        tokio::spawn(async move {
+            drop(guard);
+            let _ = dropped.send(());
+            let _ = unblocked.recv();
+        });
+        is_dropped.await?;
+        assert!(second.as_mut().now_or_never().is_none());
+        etcd.resume(0)?;
+        let _held = soon("the other names are locked", async { tokio::try_join!(first, second) }).await?;
+        soon("the name is free", theirs.mutex("report").lock()).await?.unlock().await?;
+        Ok(())
+    })
+}
