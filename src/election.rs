@@ -93,11 +93,12 @@ impl Election {
     /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
     /// hands over to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
     ///
-    /// When a leader resigns gracefully, as at shutdown or in [`step_down`](Self::step_down), the candidate with the
-    /// highest priority leads next. The candidates before that one queue again at the back, as in
-    /// [`transfer_to`](Leadership::transfer_to). The leader waits 2 s at most for them, and then resigns in any case.
+    /// At shutdown, and at its first [`step_down`](Self::step_down), a leader resigns for the candidate with the highest
+    /// priority. The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
+    /// The leader waits 2 s at most for them, and then resigns in any case.
     ///
-    /// **After a crash of the leader, the oldest candidate leads, whatever its priority.** It leads for the
+    /// **After a crash, and if the work has returned or failed, the oldest candidate leads, whatever its priority.** So
+    /// preferred replicas that keep failing cannot keep a healthy one from leading. The oldest candidate leads for the
     /// [`min_term`](Self::min_term). Then the candidates before the preferred one queue again, and the term ends as in
     /// `step_down`.
     ///

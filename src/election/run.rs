@@ -2,8 +2,10 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -87,11 +89,12 @@ impl Election {
     /// # Cancel safety
     ///
     /// If you drop the future, the work is dropped, and the leadership or candidacy is given up in the background.
-    pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, work: F) -> Result<()>
+    pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, mut work: F) -> Result<()>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = ()>,
     {
+        let work = move |term| work(term).never_error();
         self.lead_until(value.into(), shutdown, work, |_, _| None::<Result<()>>).await.map(drop)
     }
 
@@ -152,8 +155,9 @@ impl Election {
     /// Ends the present term of a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone.
     ///
     /// The term ends as at shutdown: [`ending`](Leadership::ending) fires, the work has its [`grace`](Self::grace)
-    /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). Then it campaigns
-    /// again, behind the other candidates. If there are none, it is elected again.
+    /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). If it has already
+    /// given up or lost a term in this call of `run`, the oldest candidate leads instead. Then it campaigns again, behind the
+    /// other candidates. If there are none, it is elected again.
     ///
     /// Returns `true` once etcd has confirmed, and `false` if this replica does not lead.
     ///
@@ -188,7 +192,7 @@ impl Election {
 
     /// Leads again and again, until `shutdown` fires or `last` returns a result. After each term, `last` gets the outcome
     /// of the work and that of the resignation.
-    async fn lead_until<F, Fut, R>(
+    async fn lead_until<F, Fut, E, R>(
         &self,
         value: Vec<u8>,
         shutdown: CancellationToken,
@@ -197,12 +201,13 @@ impl Election {
     ) -> Result<Option<R>>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
-        Fut: Future,
+        Fut: Future<Output = Result<(), E>>,
     {
         let session = self.queue.session();
         let ttl = session.ttl();
         let mut pauses = retry::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
+        let mut has_failed = false;
         loop {
             let term = tokio::select! {
                 biased;
@@ -213,7 +218,13 @@ impl Election {
                 never = self.preference.stand(&self.queue, probation) => match never {},
             };
             let elected = Instant::now();
-            let (outcome, resigned) = self.lead(term, &mut work).await;
+            // If replicas that fail chose their successors, two of them could lead in turn for ever.
+            let may_choose = |outcome: &WorkEnd<_>| {
+                shutdown.is_cancelled() || !has_failed && matches!(outcome, WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped)
+            };
+            let (outcome, resigned) = self.lead(&term, &mut work, may_choose).await;
+            has_failed |= !term.is_outranked.load(Ordering::Relaxed);
+            drop(term);
             if let WorkEnd::Panicked(panic) = outcome {
                 let message = panic.message();
                 tracing::error!(name = self.name(), message, "the work of a leader has panicked");
@@ -235,8 +246,13 @@ impl Election {
         }
     }
 
-    /// Runs the work of one term, and resigns.
-    async fn lead<F, Fut>(&self, term: Arc<Leadership>, work: &mut F) -> (WorkEnd<Fut::Output>, Result<()>)
+    /// Runs the work of one term, and resigns: for the best candidate if it `may_choose`.
+    async fn lead<F, Fut>(
+        &self,
+        term: &Arc<Leadership>,
+        work: &mut F,
+        may_choose: impl FnOnce(&WorkEnd<Fut::Output>) -> bool,
+    ) -> (WorkEnd<Fut::Output>, Result<()>)
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future,
@@ -244,12 +260,17 @@ impl Election {
         tracing::info!(name = term.name(), token = %term.token(), "elected");
         self.end_when_outranked(term.clone());
         let work = async {
-            self.shared.term.send_replace(Arc::downgrade(&term));
+            self.shared.term.send_replace(Arc::downgrade(term));
             work(term.clone()).await
         };
-        let runner = Runner::under(&term).ending(&term.ending).grace(self.grace);
+        let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(work).await;
-        match runner.release_after(self.prepare_resignation(&term)).await {
+        let released = if may_choose(&outcome) {
+            runner.release_after(self.prepare_resignation(term)).await
+        } else {
+            runner.release().await
+        };
+        match released {
             // The work may have handed the leadership over.
             Ok(()) | Err(Error::Lost(Loss::Released)) => {
                 tracing::info!(name = term.name(), token = %term.token(), "resigned");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::common::etcdctl::Etcdctl;
 use crate::common::log::Log;
 use crate::common::{TestResult, World, equals, on_both, on_etcd, until};
+use futures_util::FutureExt as _;
 use tenure::Election;
 use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
@@ -223,5 +224,49 @@ async fn a_leader_waits_two_seconds_at_most_for_a_best_candidate_that_has_crashe
     assert!(first.step_down().await?);
     assert!((Duration::from_secs(2)..Duration::from_secs(2) + BRIEF).contains(&begun.elapsed()));
     equals("terms", vec!["first", "canary"], async || fleet.terms()).await;
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Failing {
+    StepsDown,
+    Returns,
+    /// The process ends with an error, and is started again.
+    Restarts,
+}
+
+async fn keep_failing(election: Election, failing: Failing, after: Duration) -> tenure::Result<()> {
+    let work = async |_| {
+        sleep(after).await;
+        if matches!(failing, Failing::StepsDown) {
+            let _ = election.step_down().await;
+        }
+    };
+    loop {
+        let shutdown = CancellationToken::new();
+        match failing {
+            Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
+            Failing::Restarts => {
+                drop(election.clone().try_run("", shutdown, |term| work(term).map(Err::<(), ()>)).await?)
+            }
+        }
+    }
+}
+
+/// Their database is away. Terms of 40 TTLs count as good ones, so the probation does not grow.
+#[tokio::test(start_paused = true)]
+async fn preferred_replicas_that_keep_failing_let_the_standby_lead() -> TestResult {
+    for failing in [Failing::StepsDown, Failing::Returns, Failing::Restarts] {
+        for after in [TTL / 10, 3 * TTL / 2, 40 * TTL] {
+            let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
+            for _ in 0..2 {
+                fleet.replicas.spawn(keep_failing(etcd.session(TTL).await?.election("e").priority(10), failing, after));
+                sleep(BRIEF).await;
+            }
+            fleet.start("standby", &etcd.session(TTL).await?.election("e")).await;
+            sleep(3 * after + TTL / 10).await;
+            assert_eq!(fleet.terms(), ["standby"], "{failing:?} after {after:?}");
+        }
+    }
     Ok(())
 }
