@@ -24,7 +24,6 @@ use crate::session::Session;
 use crate::session::driver::claim::Claim;
 use crate::session::driver::view::Progress;
 use crate::sync::lock;
-use crate::workers::share_woken_task;
 
 /// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
 pub(crate) const ANSWER: Duration = Duration::from_secs(1);
@@ -118,12 +117,7 @@ impl QueueHandle {
         claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
         let held =
             timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_campaign())).await;
-        let Ok(held) = held else {
-            drop(claim);
-            share_woken_task();
-            return Ok(self.not_free());
-        };
-        held.map(|()| Some(self.grant(*claim)))
+        held.map_or_else(|_| Ok(self.not_free()), |held| held.map(|()| Some(self.grant(*claim))))
     }
 
     pub(crate) async fn try_lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Option<G>> {

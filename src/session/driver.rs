@@ -12,7 +12,6 @@ mod send;
 pub(super) mod state;
 pub(crate) mod view;
 
-use std::mem::take;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -132,17 +131,10 @@ impl Core {
         self.report_under(Some(&place.lease), |running| {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
-        // Not the sweeper: the task that this wakes runs on the caller's thread, when the caller waits.
+        // This task runs on the caller's thread, when the caller waits. If the caller blocks, the next sweep comes first.
         let core = self.clone();
-        self.spawn(async move { core.release_given_up() });
-    }
-
-    /// Releases the places that nobody has taken over.
-    fn release_given_up(self: &Arc<Self>) {
-        self.report(|running| {
-            for place in take(&mut running.given_up).into_values().flatten() {
-                running.engine.release(place.id, &place.key, HandOver::AtOnce);
-            }
+        self.spawn(async move {
+            core.report(RunningEngine::release_given_up);
         });
     }
 
@@ -358,7 +350,7 @@ impl Watcher for Core {
 
 /// Has the sweeper woken if the engine needs a sweep or credit, and the sweeper does not know that yet.
 fn plan_sweep(state: &mut DriverState, deferred: &mut Deferred) {
-    let needs_sweep = state.running.as_ref().is_some_and(|running| running.engine.needs_sweep());
+    let needs_sweep = state.running.as_ref().is_some_and(RunningEngine::needs_sweep);
     if needs_sweep && !state.is_sweeping {
         state.is_sweeping = true;
         deferred.wakes_sweeper = true;
@@ -385,7 +377,7 @@ pub(super) async fn run(core: Arc<Core>) {
             () = &mut timer, if is_set => {
                 is_set = false;
                 core.driver_state().is_sweeping = false;
-                core.report(|running| running.engine.sweep());
+                core.report(RunningEngine::sweep);
             }
         }
         if core.driver_state().is_sweeping && !is_set {

@@ -1,11 +1,11 @@
 //! The rows for a task that blocks one of the runtime's workers. It harms only itself.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::mpsc;
-use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::select;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tenure::Health;
 use tenure::testing::{Etcd, FakeEtcd};
 use tokio::runtime::Builder;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::calls::{Call, Kind};
 use crate::common::{LONG, TestResult, soon, until};
-use crate::stage::{Order, Run, Running, SECOND, Stage, USUAL, on_workers};
+use crate::stage::{Options, Order, Run, Running, SECOND, Stage, USUAL, on_workers};
 use crate::working::{without_ending, without_moves, without_work};
 
 /// The work gets its order first, so that it blocks in the poll in which it begins.
@@ -103,22 +103,21 @@ fn work_that_blocks_hears_of_a_loss() {
 
 #[test]
 fn work_that_blocks_hears_that_its_hold_has_to_move() {
-    on_workers(without_moves, USUAL, async |stage| {
-        let (_running, run) = start_blocking(&stage, Order::Block).await;
+    on_workers(without_moves, Options { count: 2, ..USUAL }, async |stage| {
+        // One of two partitions moves to another replica, and a leadership to a better one.
+        let is_divided = stage.call.kind == Kind::Partitions;
+        let _running = stage.start();
+        let (first, last) = (stage.run(0).await, stage.run(is_divided.into()).await);
+        stage.order(Order::Block);
         let rival = stage.rival().await;
-        let name = &stage.caller.name;
-        // The only partition moves to the replica that is far heavier.
-        let _better = match stage.call.kind {
-            Kind::Partitions => {
-                let partitions = rival.caller.session.partitions(name, 1).weight(100);
-                tokio::spawn(partitions.run("", CancellationToken::new(), |_| std::future::pending()))
-            }
-            _ => {
-                let election = rival.caller.session.election(name).priority(1).min_term(Duration::ZERO);
-                tokio::spawn(election.run("", CancellationToken::new(), |_| std::future::pending()))
-            }
+        let _waiting = if is_divided {
+            rival.start()
+        } else {
+            let better = rival.caller.election.clone().priority(1).run("", CancellationToken::new(), |_| pending());
+            Running::new(tokio::spawn(better.map_ok(|()| Box::new(()) as _)))
         };
-        stage.within(SECOND, "`ending` fires", run.ending.cancelled()).await;
+        let fired = select(Box::pin(first.ending.cancelled()), Box::pin(last.ending.cancelled()));
+        stage.within(SECOND, "`ending` fires", fired).await;
         assert!(stage.caller.session.health().borrow().is_safe());
     });
 }
@@ -170,4 +169,21 @@ fn a_guard_is_released_and_other_names_are_locked_while_its_owner_blocks() -> Te
         soon("the name is free", theirs.mutex("report").lock()).await?.unlock().await?;
         Ok(())
     })
+}
+
+/// Its place would otherwise get the lock, and keep it from everybody.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_that_gives_up_and_blocks_leaves_the_queue() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (ours, theirs) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+    let _held = theirs.mutex("name").lock().await?;
+    let (gave_up, has_given_up) = oneshot::channel();
+    let (_blocked, unblocked) = mpsc::channel::<()>();
+    tokio::spawn(async move {
+        let _ = gave_up.send(ours.mutex("name").try_lock_for(SECOND / 2).await.is_ok());
+        let _ = unblocked.recv();
+    });
+    assert!(has_given_up.await?);
+    until("its key is gone", async || theirs.mutex("name").queue().await.unwrap().len() == 1).await;
+    Ok(())
 }

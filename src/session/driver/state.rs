@@ -1,6 +1,7 @@
 //! What a session keeps under the mutex of its engine. The [driver](super) works on it.
 
 use std::collections::{HashMap, VecDeque};
+use std::mem::take;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +11,7 @@ use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
 use crate::engine::credit::Extra;
-use crate::engine::messages::{Limits, PlaceId, Request};
+use crate::engine::messages::{HandOver, Limits, PlaceId, Request};
 use crate::error::Loss;
 use crate::name::Key;
 use crate::session::direct::handover::Question;
@@ -65,6 +66,22 @@ pub(crate) struct RunningEngine {
 impl RunningEngine {
     pub(super) fn new(lease: Arc<Lease>, engine: Engine) -> Self {
         Self { lease, engine, views: HashMap::new(), questions: HashMap::new(), given_up: HashMap::new() }
+    }
+
+    pub(super) fn needs_sweep(&self) -> bool {
+        self.engine.needs_sweep() || !self.given_up.is_empty()
+    }
+
+    pub(super) fn sweep(&mut self) {
+        self.release_given_up();
+        self.engine.sweep();
+    }
+
+    /// Releases the places that nobody has taken over.
+    pub(super) fn release_given_up(&mut self) {
+        for place in take(&mut self.given_up).into_values().flatten() {
+            self.engine.release(place.id, &place.key, HandOver::AtOnce);
+        }
     }
 
     /// Returns the keys that are left if the session was closed, and when etcd lets them expire.
