@@ -30,7 +30,7 @@
 //! |---|---|
 //! | `core.rs` | the present lease, health and end of the session: `lease`, `safe`, `spawn`, `begin`, `finish` |
 //! | `fence.rs` | the fence key: `fence_key`, `rewrite_fence`, `remember_lease`, `watch_fence` |
-//! | `driver.rs` | the engine: `acquire`, `release`, `give_up`, `report`, `report_under` |
+//! | `driver.rs` | the engine: `acquire`, `try_together`, `release`, `give_up`, `report`, `report_under` |
 //! | `driver/send.rs` | the engine's requests: `launch` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |
 //! | `client/requests.rs`, through `Deref` | calls to etcd: `kv`, `call`, `read`, `retry`, `write_once`, `revoke` |
