@@ -247,7 +247,8 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
         match failing {
             Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
             Failing::Restarts => {
-                drop(election.clone().try_run("", shutdown, |term| work(term).map(Err::<(), ()>)).await?)
+                let ended = election.clone().try_run("", shutdown, |term| work(term).map(Err::<(), ()>)).await?;
+                assert!(ended.is_err());
             }
         }
     }

@@ -67,11 +67,15 @@ pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl Asyn
 pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
     const SIDE_BY_SIDE: usize = 36;
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let etcd = Arc::new(Backend::Real(Etcd::start().await.unwrap()));
+        let etcd = Etcd::start().await.unwrap();
+        let endpoints = etcd.endpoints();
+        let etcd = Arc::new(Backend::Real(etcd));
         let passes = async |call| {
             let workers = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-            let backend = etcd.clone();
-            let session = workers.spawn(async move { backend.session(TTL).await.unwrap() }).await.unwrap();
+            // This client has one connection for good, so nothing gets round one that waits for the blocked worker.
+            let connecting = Client::connect(endpoints.clone(), None);
+            let opening = async { Session::builder(connecting.await.unwrap()).ttl(TTL).open().await.unwrap() };
+            let session = workers.spawn(opening).await.unwrap();
             let mut stage = Stage::with(session, etcd.clone(), call, options).await;
             stage.runtime = workers.handle().clone();
             let caller = stage.caller.clone();
