@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_request_that_has_never_left_had_no_effect() {
-        let refused = tonic::ConnectError(std::io::Error::from(std::io::ErrorKind::ConnectionRefused).into());
+        let refused = tonic::ConnectError(io::Error::from(io::ErrorKind::ConnectionRefused).into());
         assert_eq!(judged(Status::from_error(refused.into())), (Again, true));
         assert_eq!(judged(unsent(Status::unavailable("etcdserver: request timed out"))), (Again, true));
         assert_eq!(judged(unsent(Status::unimplemented("no etcd"))), (Never, true));
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn what_the_client_says_itself_is_judged_by_its_kind() {
         use etcd_client::Error;
-        let broken = || std::io::Error::from(std::io::ErrorKind::BrokenPipe);
+        let broken = || io::Error::from(io::ErrorKind::BrokenPipe);
         for (error, expected) in [
             (Error::LeaseKeepAliveError("lease not found".into()), NoLease),
             (Error::LeaseKeepAliveError("failed to create lease keeper".into()), Unknown),
