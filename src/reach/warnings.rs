@@ -97,7 +97,7 @@ pub(super) fn no_way(member: &str, Complaint { kinds, refusal }: &Complaint) {
 
 /// Ends the warning of [`no_way`].
 pub(super) fn way_is_back() {
-    tracing::info!("etcd serves again");
+    tracing::info!("etcd answers again");
 }
 
 fn at(endpoints: &str, reason: &str) -> String {

@@ -89,7 +89,7 @@ async fn a_session_without_a_working_way_warns_once_and_keeps_its_lease() -> Tes
     let warnings = lines(&log, "WARN");
     let said = format!("writes fail at {} (etcdserver: request timed out)", way.endpoint);
     assert!(matches!(&warnings[..], [warning] if warning.contains(&said)), "{warnings:#?}");
-    assert_eq!(lines(&log, "etcd serves again").len(), 1);
+    assert_eq!(lines(&log, "etcd answers again").len(), 1);
     Ok(())
 }
 
@@ -105,7 +105,7 @@ async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
     let said = format!("cut off from etcd: reads fail at {}", etcd.endpoints()[0]);
     until("it says so", async || !lines(&log, &said).is_empty()).await;
     etcd.restart(0).await?;
-    until("it is back", async || !lines(&log, "etcd serves again").is_empty()).await;
+    until("it is back", async || !lines(&log, "etcd answers again").is_empty()).await;
     assert_eq!(lines(&log, "WARN").len(), 1);
     Ok(())
 }
