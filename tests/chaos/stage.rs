@@ -33,6 +33,9 @@ pub(crate) const GATED: usize = SLOTS - 2;
 /// The slot whose workers reach each member through a proxy that can answer by itself.
 pub(crate) const MESHED: usize = SLOTS - 3;
 
+/// The slots whose workers have a lease directory, in which `tenure reap --follow` ends the leases of those that were killed.
+const REAPED: [usize; 2] = [0, GATED];
+
 pub(crate) struct Stage {
     pub(crate) etcd: Arc<Etcd>,
     pub(crate) ttl: Duration,
@@ -51,6 +54,7 @@ pub(crate) struct Stage {
     /// This program, built with an older version of the crate.
     older: Option<PathBuf>,
     workers: Mutex<Vec<Worker>>,
+    _reapers: Vec<tokio::process::Child>,
     history: Arc<Mutex<Vec<Event>>>,
     readers: Mutex<Vec<JoinHandle<()>>>,
     dir: tempfile::TempDir,
@@ -97,6 +101,7 @@ impl Stage {
             clients.push(links);
             endpoints.push(addresses);
         }
+        let reapers = REAPED.map(|slot| reaper(&lease_dir(dir.path(), slot), &endpoints[slot]));
         Ok(Self {
             etcd,
             ttl,
@@ -110,6 +115,7 @@ impl Stage {
             ways,
             older: std::env::var_os("TENURE_CHAOS_OLDER").map(PathBuf::from),
             workers: Mutex::default(),
+            _reapers: reapers.into_iter().collect::<Result<_>>()?,
             history: Arc::default(),
             readers: Mutex::default(),
             dir,
@@ -153,6 +159,7 @@ impl Stage {
             workload: self.workload,
             ttl: self.ttl,
             file: self.file(),
+            lease_dir: REAPED.contains(&slot).then(|| lease_dir(self.dir.path(), slot)),
         };
         let program = match &self.older {
             // In pairs, because even and odd workers have different settings.
@@ -203,9 +210,11 @@ impl Stage {
     pub(crate) fn kill(&self, slot: usize) -> Result {
         let mut workers = lock(&self.workers);
         let Worker { process, child, .. } = &mut workers[slot];
+        // The next holder may begin before this thread runs again.
+        let at = now();
         child.kill()?;
         child.wait()?;
-        self.note(What::Killed { process: *process });
+        self.add(Event { at, by: DIRECTOR, what: What::Killed { process: *process } });
         Ok(())
     }
 
@@ -283,6 +292,19 @@ impl Drop for Worker {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn lease_dir(dir: &Path, slot: usize) -> PathBuf {
+    dir.join(format!("leases-{slot}"))
+}
+
+/// Creates a lease directory and starts its reaper, which reaches etcd as the workers of the slot do.
+fn reaper(dir: &Path, endpoints: &[String]) -> Result<tokio::process::Child> {
+    std::fs::create_dir(dir)?;
+    let log = std::fs::File::create(dir.with_extension("log"))?;
+    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+    command.args(["reap", "--follow", "--endpoints", &endpoints.join(",")]).arg(dir);
+    Ok(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

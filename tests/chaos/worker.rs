@@ -40,6 +40,8 @@ pub(crate) struct Config {
     pub(crate) ttl: Duration,
     /// The set in a file.
     pub(crate) file: PathBuf,
+    /// An older version of the crate has none.
+    pub(crate) lease_dir: Option<PathBuf>,
 }
 
 /// What the workers and the commands do in a run. Both at once would be too much for two cores.
@@ -205,6 +207,10 @@ pub(crate) async fn open(config: &Config, ttl: Duration) -> (Client, Session) {
             && let Ok(direct) = datagrams::behind_a_bad_network(config.seed)
         {
             builder = builder.direct(direct);
+        }
+        #[cfg(not(older))]
+        if let Some(dir) = &config.lease_dir {
+            builder = builder.lease_dir(dir);
         }
         if let Ok(session) = builder.identity(format!("worker-{}", config.process)).open().await {
             return (client, session);
