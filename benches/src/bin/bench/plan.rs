@@ -1,5 +1,6 @@
 //! Which program measures what, with which arguments, and which figures are shown.
 
+mod crash;
 pub mod crowd;
 mod names;
 
@@ -7,7 +8,7 @@ use crate::contenders::{BASELINE, DIRECT, FLOOR, GO, RING, TENURE};
 use crate::figure::{Figure, Unit};
 use crate::place::Place;
 
-pub const ROWS: [&str; 14] = [
+pub const ROWS: [&str; 15] = [
     "uncontended",
     "kinds",
     "handoff",
@@ -18,6 +19,7 @@ pub const ROWS: [&str; 14] = [
     "impatient",
     "leader",
     "failover",
+    "crash",
     "outage",
     "names",
     "queue",
@@ -107,7 +109,7 @@ pub fn work(only: &[String]) -> Work {
     cases.extend(BETWEEN.map(worked));
     cases.extend(INSIDE.map(inside));
     cases.extend(SESSIONS_BY_TASKS.map(spread));
-    cases.extend([impatient(), leader(), failover(), outage(), waited()]);
+    cases.extend([impatient(), leader(), failover(), crash::case(), outage(), waited()]);
     cases.extend(names::cases());
     // The long ones last, so that what is missing when the time is over is one of them.
     cases.extend(QUEUED.into_iter().flat_map(queues));

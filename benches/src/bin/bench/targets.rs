@@ -9,11 +9,14 @@ use crate::figure::shown;
 use crate::plan::{FAILOVER_TTL, OUTAGE, Work, crowd};
 use crate::records::{Of, Records};
 use Limit::{AtLeast, AtMost};
-use Measure::{Largest, OverFew, OverFloor, OverOwn, OverPeers, OverRing, PercentOf, Size};
+use Measure::{Largest, OverFew, OverFloor, OverOwn, OverPeers, OverRing, PercentOf, Size, UnderPeers};
 
 const CROWDS: &[&str] = &["crowd/mutex/5000", "crowd/election/5000", "crowd/semaphore/5000"];
 
-const TARGETS: [Target; 18] = [
+/// Two measurements of the same code may differ by this factor.
+const SAME: f64 = 1.05;
+
+const TARGETS: [Target; 22] = [
     Target {
         says: "uncontended lock and unlock, p50, × the same two requests",
         cases: &["uncontended"],
@@ -56,6 +59,30 @@ const TARGETS: [Target; 18] = [
         cases: &["failover"],
         measure: PercentOf("failover_term.max_us", FAILOVER_TTL as f64 * 1e6),
         limit: AtMost(1.0),
+    },
+    Target {
+        says: "fail-over after SIGKILL with `tenure reap --follow`, p50, × sooner than the best other etcd client",
+        cases: &["crash"],
+        measure: UnderPeers("crash_sidecar.p50_us", "failover_orphan.p50_us"),
+        limit: AtLeast(100.0),
+    },
+    Target {
+        says: "fail-over after SIGKILL with a restart at once, p50, × sooner than the best other etcd client",
+        cases: &["crash"],
+        measure: UnderPeers("crash_restart.p50_us", "failover_orphan.p50_us"),
+        limit: AtLeast(30.0),
+    },
+    Target {
+        says: "lock with a lease directory, p50, × without",
+        cases: &["crash"],
+        measure: OverOwn("lock_with.p50_us", "lock_without.p50_us"),
+        limit: AtMost(SAME),
+    },
+    Target {
+        says: "hand-off with a lease directory, p50, × without",
+        cases: &["crash"],
+        measure: OverOwn("handoff_with.p50_us", "handoff_without.p50_us"),
+        limit: AtMost(SAME),
     },
     Target {
         says: "5,000 waiters have all had the lock after an outage, % of its length",
@@ -151,6 +178,8 @@ enum Measure {
     OverRing(&'static str),
     /// Divided by the figure of the best other etcd client in the same round.
     OverPeers(&'static str),
+    /// By which factor it is smaller than the second figure, of the best other etcd client in the same round.
+    UnderPeers(&'static str, &'static str),
 }
 
 enum Limit {
@@ -183,6 +212,10 @@ impl Target {
                     AtMost(_) => ratios.reduce(f64::max),
                     AtLeast(_) => ratios.reduce(f64::min),
                 }
+            }
+            UnderPeers(path, theirs) => {
+                let ratio = |contender| records.ratio((Of { contender, ..of }, theirs), (of, path));
+                contenders.on_etcd().filter_map(ratio).reduce(f64::min)
             }
         }
     }
@@ -238,7 +271,7 @@ pub fn narrow(work: &mut Work) {
         if !targets.iter().any(|target| matches!(target.measure, OverRing(_))) {
             case.ring = None;
         }
-        if targets.iter().any(|target| matches!(target.measure, OverPeers(_))) {
+        if targets.iter().any(|target| matches!(target.measure, OverPeers(_) | UnderPeers(..))) {
             // The least number whose median ignores a disturbed round.
             case.rounds = 3;
             case.peer_rounds = 3;

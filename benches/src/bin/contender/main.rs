@@ -7,6 +7,7 @@ mod arrivals;
 mod bench;
 mod clock;
 mod contest;
+mod crash;
 mod distribution;
 mod election;
 mod failover;
@@ -61,6 +62,8 @@ enum Measurement {
     Sessions(sessions::Options),
     /// Leaders that resign, that vanish, and who sees it.
     Election(election::Options),
+    /// Leaders with a lease directory that are killed, and what the directory costs a lock.
+    Crash(crash::Options),
     /// A part of the waiters, in a process of its own.
     #[command(hide = true)]
     Share(share::Options),
@@ -70,6 +73,9 @@ enum Measurement {
     /// Leaders, in a process that will be killed.
     #[command(hide = true)]
     Lead(failover::LeadOptions),
+    /// A candidate with a lease directory, in a process that will be killed.
+    #[command(hide = true)]
+    Replica(crash::ReplicaOptions),
 }
 
 #[tokio::main]
@@ -96,9 +102,11 @@ async fn main() -> ExitCode {
         Measurement::Names(options) => names::run(options).await,
         Measurement::Sessions(options) => sessions::run(options).await,
         Measurement::Election(options) => election::run(options).await,
+        Measurement::Crash(options) => crash::run(options).await,
         Measurement::Share(options) => share::run(options).await,
         Measurement::Listen(options) => floor::listener::run(options).await,
         Measurement::Lead(options) => failover::lead(options).await,
+        Measurement::Replica(options) => crash::replica(options).await,
     };
     match measured {
         Ok(()) => ExitCode::SUCCESS,
