@@ -123,10 +123,18 @@ pub(super) fn may_pass(error: &etcd_client::Error) -> bool {
         (Never | NoLease, _) => false,
         // The client connects at the first request. Before that, only its TLS options can fail.
         (_, etcd_client::Error::TransportError(_)) => false,
+        (_, etcd_client::Error::GRpcStatus(status)) if is_lasting_page(status) => false,
         // A proxy takes no token of etcd.
         (Reauthenticate, etcd_client::Error::GRpcStatus(status)) => refusal(status.message()).is_some(),
         (Again | Unknown | Exhausted | Reauthenticate, _) => !is_compacted(error),
     }
+}
+
+/// Returns whether a web server has answered, and not that it is in trouble. A client of the user's reports that only in tonic's words.
+fn is_lasting_page(status: &Status) -> bool {
+    let mut said = ["mapped from HTTP status code ", "response with status: "].into_iter();
+    said.find_map(|words| status.message().split_once(words))
+        .is_some_and(|(_, code)| !code.starts_with('5') && !code.starts_with("429"))
 }
 
 /// Returns whether the server was reached, and the connection has failed for a reason that stays: one side refuses the

@@ -35,6 +35,7 @@ fn each_error_says_whether_it_is_transient() {
         answered(Code::InvalidArgument, "etcdserver: revision of auth store is old"),
         // Through `grpc-proxy`.
         answered(Code::Unknown, "etcdserver: no leader"),
+        answered(Code::Unavailable, "grpc-status header missing, mapped from HTTP status code 502"),
         // A proxy tells of its own trouble with a member.
         answered(Code::Unavailable, "upstream connect error: certificate verify failed"),
     ];
@@ -56,6 +57,7 @@ fn each_error_says_whether_it_is_transient() {
         answered(Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
         answered(Code::NotFound, "etcdserver: requested lease not found"),
         answered(Code::Unauthenticated, "Jwt is expired"),
+        answered(Code::Internal, "grpc-status header missing, mapped from HTTP status code 400"),
         answered(Code::Unknown, "etcdserver: permission denied"),
     ];
     for error in transient {
