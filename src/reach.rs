@@ -5,7 +5,7 @@
 //!    still serves reads, only the overdue kinds wait.
 //! 2. Each search reads the connect options and resolves the names again, so that replaced certificates and moved members
 //!    are found.
-//! 3. If a member fails, the streams on its link [break](exchange), so that they move, too. Other requests stay there.
+//! 3. If a member fails, the watches on its link [break](exchange), so that they move, too. Other requests stay there.
 //! 4. A request goes to another member only if nothing of it was sent. Whatever else fails is the caller's to repeat.
 //! 5. An address that the caller has not given is used only with [`proof`] that it leads to the same store.
 
@@ -14,6 +14,7 @@ mod answer;
 mod dial;
 mod exchange;
 mod failover;
+mod first_reply;
 mod given;
 mod health;
 mod latest;
@@ -57,6 +58,7 @@ use self::unanswered::SILENCE;
 use crate::error::unsent;
 use crate::sync::lock;
 
+pub(crate) use self::first_reply::with_first_reply;
 pub(crate) use self::proof::LeaseMark;
 pub(crate) use self::settings::{Options, invalid};
 

@@ -2,8 +2,9 @@
 //!
 //! 1. Each message that leaves or arrives is reported to the connection's health, with the kind of the request.
 //! 2. The body of the request can be taken back until the connection has read of it.
-//! 3. A stream breaks when its member is replaced. Its owner then opens it again, on the new member. Other requests go on,
-//!    because their answer may still come.
+//! 3. When its member is replaced, a watch stream breaks, and so does a renewal stream that has no reply yet. Their owners open
+//!    them again, on the new member. Other requests go on, because their answers may still come. Beside a renewal stream that
+//!    is silent, the session opens another one.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -16,6 +17,7 @@ use http_body::Frame;
 use tonic::{Code, Status, body::Body};
 use tower::BoxError;
 
+use super::first_reply;
 use super::health::LinkHealth;
 use super::link::Link;
 use super::request_kind::RequestKind;
@@ -37,7 +39,8 @@ struct Outgoing {
 struct Incoming {
     exchange: Arc<Exchange>,
     body: Body,
-    /// Only a stream has it.
+    has_begun: bool,
+    /// Only a watch stream has it.
     moved: Option<BoxFuture<'static, ()>>,
 }
 
@@ -56,8 +59,8 @@ impl Exchange {
             () = replaced.cancelled(), if is_stream => return Err(moved().into()),
         };
         self.judge(response.headers());
-        let moved = is_stream.then(|| replaced.clone().cancelled_owned().boxed());
-        Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, moved })))
+        let moved = (self.kind() == RequestKind::Watch).then(|| replaced.clone().cancelled_owned().boxed());
+        Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, has_begun: false, moved })))
     }
 
     /// Returns the body of the request if nobody has read of it: then etcd cannot have acted on it.
@@ -101,6 +104,17 @@ impl http_body::Body for Outgoing {
     }
 }
 
+impl Incoming {
+    fn hear(&mut self, data: &[u8]) {
+        let kind = self.exchange.kind();
+        if kind == RequestKind::Renewal && !self.has_begun {
+            first_reply::note(data);
+        }
+        self.has_begun = true;
+        self.exchange.health.hear(kind);
+    }
+}
+
 impl http_body::Body for Incoming {
     type Data = Bytes;
     type Error = Status;
@@ -114,9 +128,10 @@ impl http_body::Body for Incoming {
             return Poll::Ready(Some(Err(moved())));
         };
         if let Some(Ok(frame)) = &frame {
-            match frame.trailers_ref() {
-                Some(trailers) => self.exchange.judge(trailers),
-                None => self.exchange.health.hear(self.exchange.kind()),
+            if let Some(data) = frame.data_ref() {
+                self.hear(data);
+            } else if let Some(trailers) = frame.trailers_ref() {
+                self.exchange.judge(trailers);
             }
         }
         Poll::Ready(frame)

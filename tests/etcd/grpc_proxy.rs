@@ -9,7 +9,7 @@ use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::{LONG, TestResult, World, on_etcd, soon, until, waits};
 use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
-use tenure::{Loss, Observation, Session};
+use tenure::{Loss, Observation, Session, SessionBuilder};
 use tokio_stream::StreamExt;
 
 async fn start(world: &World) -> TestResult<GrpcProxy> {
@@ -139,7 +139,8 @@ async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult
     let members = [member.endpoint.clone()];
     let lasting = GrpcProxy::start(&members, world.etcd.dir()).await?;
     let mut restarted = GrpcProxy::start(&members, world.etcd.dir()).await?;
-    let sessions = [session(&lasting, TTL).await?, session(&restarted, TTL).await?];
+    let connected = SessionBuilder::connect(&restarted.endpoint).ttl(TTL).open().await?;
+    let sessions = [session(&lasting, TTL).await?, session(&restarted, TTL).await?, connected];
     restarted.restart(&members, world.etcd.dir(), Duration::from_secs(2)).await?;
 
     let are_in_jeopardy = async || {
@@ -150,8 +151,8 @@ async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult
         }
         sessions.iter().all(|session| !session.health().borrow().is_safe())
     };
-    until("both sessions know", are_in_jeopardy).await;
+    until("all sessions know", are_in_jeopardy).await;
     let log = String::from_utf8(log.0.lock().unwrap().clone())?;
-    assert_eq!(log.matches("does not renew the lease (etcd's grpc-proxy").count(), 2, "{log}");
+    assert_eq!(log.matches("does not renew the lease (etcd's grpc-proxy").count(), sessions.len(), "{log}");
     Ok(())
 }

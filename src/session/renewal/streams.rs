@@ -4,8 +4,8 @@
 //!    reply acknowledges the oldest one that has none, however late it comes. Only behind `grpc-proxy`, one renewal of the
 //!    proxy's answers all that it was asked.
 //! 2. A reply proves only the TTL that it states. If `grpc-proxy` cannot renew the lease, it states the seconds that remain.
-//! 3. etcd-client hides what the first reply of a stream states, so that reply proves nothing. A second renewal follows it at
-//!    once. If that takes long, the session asks etcd how long the lease lives.
+//! 3. On a client of the user's, etcd-client hides what the first reply of a stream states. That reply then proves nothing, and a
+//!    second renewal follows at once. If that takes long, the session asks etcd how long the lease lives.
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
 
@@ -19,14 +19,17 @@ use tokio::time::{sleep, timeout};
 use crate::client::requests::Requests;
 use crate::clock::{Moment, nap};
 use crate::error::{Loss, Verdict, explain, verdict};
+use crate::name::Revision;
 use crate::printable::printable;
 use crate::reach::warnings::RenewalFailure;
+use crate::reach::with_first_reply;
 use crate::session::core::Core;
 use crate::session::health::Health;
 use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_LIMIT};
 use crate::{retry, telemetry};
-use etcd_client::{Error, ResponseHeader};
+use etcd_client::proto::PbLeaseKeepAliveResponse;
+use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 
 /// When a new stream has proved nothing for this long, etcd is asked how long the lease lives. It tells whole seconds and drops
 /// the rest, so the question is worth most shortly before a second has passed.
@@ -89,88 +92,126 @@ impl Renewals<'_> {
 
     async fn stream(&self) -> StreamEnd {
         let opened = Moment::now();
+        let mut has_answered = false;
         let asking = async {
             sleep(UNPROVEN).await;
-            if self.lease.sent() < opened {
-                self.ask_time_to_live().await;
-            }
+            has_answered = self.lease.sent() < opened && self.ask_time_to_live().await;
             pending().await
         };
-        tokio::select! {
+        let end = tokio::select! {
             biased;
-            end = self.renew() => end,
+            end = self.renew(opened) => end,
             never = asking => never,
+        };
+        // etcd has answered the question, and not the renewal before it.
+        if has_answered && matches!(end, StreamEnd::Broken { renewed: false, .. }) {
+            self.failure.set_unrenewed();
         }
+        end
     }
 
-    async fn renew(&self) -> StreamEnd {
-        let Self { core, requests, lease, .. } = *self;
-        let mut client = requests.client.lease_client();
-        // Returns with the first reply.
-        let opened = timeout(times::patience(lease.ttl), client.keep_alive(lease.id)).await;
-        let (mut renewals, mut replies) = match opened {
+    /// Opens a stream, and renews over it.
+    async fn renew(&self, opened: Moment) -> StreamEnd {
+        let mut client = self.requests.client.lease_client();
+        let opening = with_first_reply(client.keep_alive(self.lease.id));
+        let ((renewals, replies), first) = match timeout(times::patience(self.lease.ttl), opening).await {
             Err(_) => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
-            Ok(Err(error)) => return self.broken(error, false).await,
-            Ok(Ok(stream)) => stream,
+            Ok((Err(error), _)) => return self.broken(error, false).await,
+            Ok((Ok(stream), first)) => (stream, first),
         };
+        if let Some(first) = &first {
+            self.hear(opened, first);
+        }
+        self.go_on(renewals, replies, first.map(|_| opened)).await
+    }
+
+    /// Renews over a stream that is open. `last` is when its first renewal was sent, if that has proved anything.
+    async fn go_on(
+        &self,
+        mut renewals: LeaseKeeper,
+        mut replies: LeaseKeepAliveStream,
+        mut last: Option<Moment>,
+    ) -> StreamEnd {
+        let Self { core, lease, .. } = *self;
         // Sessions that were opened in the same second, or lost their connections in it, renew at different times from then on.
         let mut share = fastrand::f64();
         let mut unanswered = VecDeque::new();
         loop {
-            let last = Moment::now();
-            unanswered.push_back(last);
-            if let Err(error) = renewals.keep_alive().await {
-                return self.broken(error, true).await;
-            }
-            loop {
+            if let Some(last) = last {
                 if lease.sent() > *unanswered.front().unwrap_or(&last) {
                     return StreamEnd::Overtaken;
                 }
                 let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
-                let reply = tokio::select! {
-                    reply = replies.message() => reply,
-                    () = nap(due.since(Moment::now())) => if Moment::now() < due { continue } else { break },
-                    () = core.renew_now.notified(), if unanswered.is_empty() => break,
-                };
-                let reply = match reply {
-                    Err(error) => return self.broken(error, true).await,
-                    Ok(None) => return StreamEnd::Broken { why: "the stream ended".to_owned(), renewed: true },
-                    Ok(Some(reply)) if reply.ttl() <= 0 => return StreamEnd::Lost(Loss::Revoked),
-                    Ok(Some(reply)) => reply,
-                };
-                let Some(sent) = unanswered.pop_front() else {
-                    return StreamEnd::Broken { why: "more replies than renewals".to_owned(), renewed: true };
-                };
-                let stated = Duration::from_secs(reply.ttl().unsigned_abs());
-                if stated < lease.ttl {
-                    self.failure.set_unrenewed();
-                } else {
-                    telemetry::renewed(Moment::now().since(sent), lease.deadline().remaining());
-                    self.failure.clear();
+                tokio::select! {
+                    reply = replies.message() => {
+                        match self.take(reply, unanswered.pop_front()).await {
+                            Some(end) => return end,
+                            None => continue,
+                        }
+                    }
+                    () = nap(due.since(Moment::now())) => if Moment::now() < due {
+                        continue;
+                    },
+                    () = core.renew_now.notified(), if unanswered.is_empty() => {}
                 }
-                self.lives(sent, stated, reply.header());
+                share = 1.0;
             }
-            share = 1.0;
+            let now = Moment::now();
+            last = Some(now);
+            unanswered.push_back(now);
+            if let Err(error) = renewals.keep_alive().await {
+                return self.broken(error, true).await;
+            }
         }
     }
 
-    async fn ask_time_to_live(&self) {
-        let sent = Moment::now();
-        let Ok(reply) = self.requests.client.lease_client().time_to_live(self.lease.id, None).await else { return };
-        let stated = Duration::from_secs(u64::try_from(reply.ttl()).unwrap_or(0));
-        // A leader that is just stepping down says that the lease lives for ever.
-        if stated.is_zero() || stated > self.lease.ttl {
-            return;
+    /// Takes the reply to the renewal that was `sent` then. Returns why the stream ends, if it does.
+    async fn take(
+        &self,
+        reply: Result<Option<LeaseKeepAliveResponse>, Error>,
+        sent: Option<Moment>,
+    ) -> Option<StreamEnd> {
+        let broken = |why: &str| Some(StreamEnd::Broken { why: why.to_owned(), renewed: true });
+        match (reply, sent) {
+            (Err(error), _) => Some(self.broken(error, true).await),
+            (Ok(None), _) => broken("the stream ended"),
+            (Ok(Some(reply)), _) if reply.ttl() <= 0 => Some(StreamEnd::Lost(Loss::Revoked)),
+            (Ok(Some(_)), None) => broken("more replies than renewals"),
+            (Ok(Some(reply)), Some(sent)) => {
+                self.hear(sent, &reply.0);
+                None
+            }
         }
-        // The stream has sent a renewal less than a second ago.
-        if stated + Duration::from_secs(1) < self.lease.ttl {
+    }
+
+    fn hear(&self, sent: Moment, reply: &PbLeaseKeepAliveResponse) {
+        let stated = seconds(reply.ttl);
+        if stated < self.lease.ttl {
             self.failure.set_unrenewed();
+        } else {
+            telemetry::renewed(Moment::now().since(sent), self.lease.deadline().remaining());
+            self.failure.clear();
         }
-        self.lives(sent, stated, reply.header());
+        self.lives(sent, stated, reply.header.map_or(0, |header| header.revision));
     }
 
-    /// Accounts for etcd's word that the lease lives for the time `stated`, in answer to a request that was `sent` then.
-    fn lives(&self, sent: Moment, stated: Duration, header: Option<&ResponseHeader>) {
+    /// Returns whether etcd has answered.
+    async fn ask_time_to_live(&self) -> bool {
+        let sent = Moment::now();
+        let Ok(reply) = self.requests.client.lease_client().time_to_live(self.lease.id, None).await else {
+            return false;
+        };
+        let stated = seconds(reply.ttl());
+        // A leader that is just stepping down says that the lease lives for ever.
+        if !stated.is_zero() && stated <= self.lease.ttl {
+            self.lives(sent, stated, reply.header().map_or(0, ResponseHeader::revision));
+        }
+        true
+    }
+
+    /// Accounts for etcd's word that the lease lives for the time `stated`, in answer to a request that was `sent` then. The
+    /// store had reached the revision `seen`.
+    fn lives(&self, sent: Moment, stated: Duration, seen: Revision) {
         let Self { core, requests, lease, .. } = *self;
         let renewed = times::renewed(sent, stated, lease.ttl);
         if renewed > lease.sent() {
@@ -179,7 +220,7 @@ impl Renewals<'_> {
         if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {
             core.set_health(Health::Safe);
         }
-        core.remember_lease(requests, lease, header.map_or(0, ResponseHeader::revision));
+        core.remember_lease(requests, lease, seen);
     }
 
     async fn broken(&self, error: Error, renewed: bool) -> StreamEnd {
@@ -201,6 +242,10 @@ impl Renewals<'_> {
         }
         StreamEnd::Broken { why: explain(&error), renewed }
     }
+}
+
+fn seconds(ttl: i64) -> Duration {
+    Duration::from_secs(u64::try_from(ttl).unwrap_or(0))
 }
 
 /// Returns whether so many streams are too few, because they have been silent for too long.
