@@ -17,6 +17,7 @@ use tonic::transport::Endpoint;
 use super::link::Link;
 use super::proof::Marks;
 use super::request_kind::RequestKind;
+use super::unanswered::CALL;
 
 /// The pause before the first redial. Each further pause is longer by a third. That makes seven connections in the 5 s of a
 /// request: if one of three members hangs, all of them reach it once in 2,187 times.
@@ -32,6 +33,8 @@ pub(super) struct Dial<'a> {
     pub(super) marks: Option<Marks>,
     /// What the member has to serve after a read.
     pub(super) kinds: Vec<RequestKind>,
+    /// Since when the member in use has been silent, if it may only be slow.
+    pub(super) rival: Option<Instant>,
     pub(super) token: Option<HeaderValue>,
     /// Gets the link when it has served the read.
     pub(super) readable: mpsc::UnboundedSender<Link>,
@@ -49,7 +52,7 @@ pub(super) struct Redials<'a> {
 impl Dial<'_> {
     pub(super) async fn run(&self) -> Result<Link, Status> {
         let link = Link::connect(self.at, &self.endpoint).await?;
-        ask(&link, &[RequestKind::Read]).await?;
+        let mut read_took = read(&link).await?;
         if let Some(marks) = &self.marks {
             marks.prove(&link, self.options).await?;
         }
@@ -58,8 +61,19 @@ impl Dial<'_> {
         }
         let _ = self.readable.send(link.clone());
         ask(&link, &self.kinds).await?;
+        // If all members are slow, one is first by chance. A read can also have waited for an election, so it is tried again.
+        while self.rival.is_some_and(|since| since.elapsed() < (3 * read_took).min(CALL)) {
+            read_took = read(&link).await?;
+        }
         Ok(link)
     }
+}
+
+/// Returns how long a read takes.
+async fn read(link: &Link) -> Result<Duration, Status> {
+    let begun = Instant::now();
+    ask(link, &[RequestKind::Read]).await?;
+    Ok(begun.elapsed())
 }
 
 /// A link that is used later then knows how slow its member is, and what it has not served.

@@ -1,7 +1,7 @@
 //! What becomes of the link in use when its member fails.
 //!
 //! 1. The link stays in use if its member serves the overdue kinds before another member does: it was only slow.
-//! 2. If another member serves them first, that one takes over, also the streams.
+//! 2. If another member serves them first, and much faster, that one takes over, also the watches.
 //! 3. If nobody serves them, moving does not help. The link stays in use as long as its member answers anything.
 
 use std::sync::Arc;

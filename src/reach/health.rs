@@ -24,7 +24,7 @@ pub(super) struct LinkHealth {
     /// A wait for an answer has begun.
     asked: Notify,
     answered: Notify,
-    /// Another member serves what this one has failed to. The streams on this connection end.
+    /// Another member serves what this one has failed to. The watches on this connection end.
     pub(super) replaced: CancellationToken,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! 1. Names are resolved anew, all at the same time. The members are asked one after the other, the next one without
 //!    waiting long for the one before. The link in use so far is asked first.
-//! 2. The first member wins that serves a read, the kinds that are overdue, and those that it has failed itself lately.
+//! 2. The first member wins that serves a read, the kinds that are overdue, and those that it has failed itself lately. If
+//!    the member in use is only silent, the winner has to be three times as fast.
 //! 3. If nobody does, a member that serves a read is the best there is: that of the link in use before others.
 //! 4. An address that may stand for several members is dialled again while it is silent.
 //! 5. What others have told takes part only if no given endpoint serves: the addresses that the members advertise, and the
@@ -267,12 +268,14 @@ impl<'a> Search<'a> {
         kinds.extend(self.overdue);
         kinds.retain(|kind| !matches!(kind, RequestKind::Read | RequestKind::Other));
         let marks = || self.marks.clone().expect("nothing that was told takes part without them");
+        let alive = self.old.filter(|old| !old.health.is_over());
         let dial = Arc::new(Dial {
             at,
             endpoint,
             options: self.options,
             marks: (source == Source::Told).then(marks),
             kinds: kinds.into_iter().collect(),
+            rival: alive.and_then(|old| old.health.unanswered().silent_since(Instant::now())),
             token: self.old.and_then(Link::token),
             readable: self.readable.clone(),
         });

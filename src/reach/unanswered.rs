@@ -2,7 +2,7 @@
 //!
 //! 1. A kind is *overdue* if the member has refused it, or if it has answered none of that kind for half a second after it
 //!    was asked. Only an answer to the same kind ends that.
-//! 2. If the member has lately been slow with a kind, it gets twice that time in addition. So a slow etcd or a slow link
+//! 2. If the member has lately been slow with any kind, it gets three times as long in addition. So a slow etcd or a slow link
 //!    causes one search, and not one for each request.
 //! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So the
 //!    pauses between searches double.
@@ -17,12 +17,11 @@ use super::request_kind::RequestKind;
 /// The least time that a member has for an answer.
 pub(super) const SILENCE: Duration = Duration::from_millis(500);
 
-/// The default time limit of a call. Answers that take longer earn no further patience, and a kind that fails for longer is
-/// worth a warning.
-const CALL: Duration = Duration::from_secs(5);
+/// The default time limit of a call. No member earns more patience, and a kind that fails for longer is worth a warning.
+pub(super) const CALL: Duration = Duration::from_secs(5);
 
-/// For this long, a slow answer counts.
-const LATELY: Duration = Duration::from_secs(30);
+/// A slow answer counts half as much after this time.
+const HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// The longest pause between two searches for a member that does better.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -30,7 +29,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
     waits: BTreeMap<RequestKind, AnswerWait>,
-    answers: BTreeMap<RequestKind, LastAnswer>,
+    /// When the last answer to each kind came.
+    answers: BTreeMap<RequestKind, Instant>,
+    pace: Option<Pace>,
 }
 
 /// The wait for the next answer to a kind.
@@ -52,11 +53,11 @@ enum WaitStage {
     Reported,
 }
 
+/// The longest that the member has lately kept somebody waiting.
 #[derive(Clone, Copy, Debug)]
-struct LastAnswer {
-    came: Instant,
-    /// How long answers of its kind take. Each prompt answer halves it.
-    pace: Duration,
+struct Pace {
+    waited: Duration,
+    ended: Instant,
 }
 
 /// What has been failing for long.
@@ -72,7 +73,7 @@ impl Unanswered {
         if self.waits.contains_key(&kind) {
             return false;
         }
-        let due = now + SILENCE + 2 * self.pace(kind, now);
+        let due = now + SILENCE + (3 * self.pace(now)).min(CALL);
         self.waits.insert(kind, AnswerWait { since: now, due, refusal: None, stage: WaitStage::New });
         true
     }
@@ -88,12 +89,12 @@ impl Unanswered {
     }
 
     pub(super) fn hear(&mut self, kind: RequestKind, now: Instant) {
-        let pace = match self.waits.remove(&kind) {
-            Some(AnswerWait { since, refusal: None, .. }) => (now - since).min(CALL).max(self.pace(kind, now) / 2),
-            // Nothing shows how long this answer took.
-            _ => self.pace(kind, now),
-        };
-        self.answers.insert(kind, LastAnswer { came: now, pace });
+        self.answers.insert(kind, now);
+        let Some(AnswerWait { since, refusal: None, .. }) = self.waits.remove(&kind) else { return };
+        let waited = (now - since).min(CALL / 2);
+        if waited > self.pace(now) {
+            self.pace = Some(Pace { waited, ended: now });
+        }
     }
 
     /// Notes that nobody else serves the overdue kinds, either.
@@ -129,13 +130,13 @@ impl Unanswered {
     /// Returns whether a request of `kind` may go to the member: nothing is overdue, or only other kinds are and the member has
     /// served a read since.
     pub(super) fn admits(&self, kind: RequestKind, now: Instant) -> bool {
-        let read = self.answers.get(&RequestKind::Read).map(|last| last.came);
+        let read = self.answers.get(&RequestKind::Read).copied();
         let is_apart = |other: RequestKind, due| other != kind && other != RequestKind::Read && Some(due) <= read;
         self.waits.iter().all(|(other, wait)| now < wait.due || is_apart(*other, wait.due))
     }
 
     pub(super) fn has_answered_since(&self, since: Instant) -> bool {
-        self.answers.values().any(|last| last.came >= since)
+        self.answers.values().any(|came| *came >= since)
     }
 
     /// Returns when the first kind is overdue, unless an answer comes.
@@ -147,8 +148,15 @@ impl Unanswered {
         self.waits.values().any(|wait| wait.refusal.as_deref() == Some(refusal))
     }
 
-    fn pace(&self, kind: RequestKind, now: Instant) -> Duration {
-        self.answers.get(&kind).filter(|last| now - last.came < LATELY).map_or(Duration::ZERO, |last| last.pace)
+    /// Returns since when the overdue kinds have been waiting, if the member has refused none of them: it may only be slow.
+    pub(super) fn silent_since(&self, now: Instant) -> Option<Instant> {
+        let overdue = || self.waits.values().filter(|wait| wait.due <= now);
+        overdue().map(|wait| wait.since).min().filter(|_| overdue().all(|wait| wait.refusal.is_none()))
+    }
+
+    fn pace(&self, now: Instant) -> Duration {
+        let Some(Pace { waited, ended }) = self.pace else { return Duration::ZERO };
+        waited.mul_f64(0.5_f64.powf((now - ended).div_duration_f64(HALF_LIFE)))
     }
 }
 
@@ -182,22 +190,20 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_answer_makes_its_kind_patient_for_a_while() {
-        let mut unanswered = Unanswered::default();
-        let mut now = Instant::now();
-        let mut patience = |pause, takes| {
-            now += pause;
-            unanswered.ask(Read, now);
-            let patience = unanswered.due().unwrap() - now;
-            now += takes;
-            unanswered.hear(Read, now);
-            patience - SILENCE
+    fn a_slow_answer_earns_patience_for_a_while() {
+        let patience = |takes, later| {
+            let mut unanswered = Unanswered::default();
+            let begun = Instant::now();
+            unanswered.ask(Read, begun);
+            unanswered.hear(Read, begun + takes);
+            let now = begun + takes + later;
+            unanswered.ask(Write, now);
+            unanswered.due().unwrap() - now - SILENCE
         };
-        assert_eq!(patience(SECOND, 4 * SECOND), Duration::ZERO);
-        assert_eq!(patience(SECOND, Duration::ZERO), 8 * SECOND);
-        assert_eq!(patience(SECOND, 100 * SECOND), 4 * SECOND);
-        assert_eq!(patience(SECOND, SECOND), 2 * CALL);
-        assert_eq!(patience(LATELY, SECOND), Duration::ZERO);
+        assert_eq!(patience(SECOND, Duration::ZERO), 3 * SECOND);
+        assert_eq!(patience(SECOND, HALF_LIFE), 3 * SECOND / 2);
+        assert_eq!(patience(100 * SECOND, Duration::ZERO), CALL);
+        assert!(patience(100 * SECOND, 60 * SECOND) < SECOND / 100);
     }
 
     #[test]

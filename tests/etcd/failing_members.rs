@@ -7,8 +7,10 @@ use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
 use crate::common::{LONG, TestResult, World, soon, until};
+use futures_util::future::{join_all, try_join_all};
 use tenure::testing::Etcd;
 use tenure::{Observation, Session, SessionBuilder, Viewer};
+use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 /// Returns two ways, and what `connect` makes of them while only the first one works.
@@ -110,7 +112,7 @@ async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
     Ok(())
 }
 
-/// The first slow answer of each kind causes a search, which finds nobody faster. A connection's pings are slow, too.
+/// The first slow answer causes a search, which finds nobody faster. A connection's pings are slow, too.
 #[tokio::test]
 async fn a_session_stays_where_it_is_if_all_ways_are_slow() -> TestResult {
     const LATE: Duration = Duration::from_millis(2_500);
@@ -137,5 +139,23 @@ async fn a_session_stays_where_it_is_if_all_ways_are_slow() -> TestResult {
     renewed().await;
     renewed().await;
     assert_eq!((connections(), streams().await), before);
+    Ok(())
+}
+
+/// Some other way is then faster by chance, again and again. The renewals that are on their way must still count.
+#[tokio::test]
+async fn uneven_answers_on_all_ways_cause_no_jeopardy() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let ways = [world.detour()?, world.detour()?, world.detour()?];
+    let endpoints = ways.each_ref().map(|way| &*way.endpoint);
+    let sessions = try_join_all((0..8).map(|_| Session::connect(endpoints))).await?;
+    for way in &ways {
+        way.link.set(Mode::UnevenAnswers(Duration::from_millis(3_500)));
+    }
+    let stays_safe = async |session: &Session| {
+        let mut health = session.health();
+        timeout(2 * session.ttl(), health.wait_for(|health| !health.is_safe())).await.is_err()
+    };
+    assert_eq!(join_all(sessions.iter().map(stays_safe)).await, [true; 8]);
     Ok(())
 }

@@ -13,7 +13,8 @@ use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy;
 use crate::common::{LONG, TestResult, World, short, tools, until};
 use crate::whole_machine;
-use futures_util::future::{BoxFuture, FutureExt as _, join_all, try_join_all};
+use futures_util::future::{BoxFuture, FutureExt as _, join_all};
+use futures_util::stream::{self, StreamExt as _};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use tenure::testing::Etcd;
 use tenure::{Session, SessionBuilder};
@@ -27,7 +28,10 @@ use tokio_util::task::AbortOnDropHandle;
 /// The default.
 const TTL: Duration = Duration::from_secs(10);
 
-/// The rows begin this far apart, so that they do not all connect in the same instant.
+/// So many sessions open at a time. More would find their answers slow, and be patient with their member afterwards.
+const AT_ONCE: usize = 12;
+
+/// The rows begin this far apart, so that they do not all move in the same instant.
 const STAGGER: Duration = Duration::from_millis(20);
 
 /// Who waits, and how it knows of the ways.
@@ -195,7 +199,10 @@ async fn table(waiters: &[Waiter]) -> TestResult<BTreeMap<Waiter, Vec<String>>> 
     let mut rows = Vec::new();
     for waiter in waiters {
         let begin = |sickness| Row::begin(&world, &holders, &endpoints, *waiter, sickness);
-        rows.extend(try_join_all(waiter.sicknesses().map(begin)).await?);
+        let mut begun = stream::iter(waiter.sicknesses()).map(begin).buffer_unordered(AT_ONCE);
+        while let Some(row) = begun.next().await {
+            rows.push(row?);
+        }
     }
     for row in &rows {
         until("it waits", async || row.is_ready(&world).await).await;
