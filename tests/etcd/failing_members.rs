@@ -159,3 +159,16 @@ async fn uneven_answers_on_all_ways_cause_no_jeopardy() -> TestResult {
     assert_eq!(join_all(sessions.iter().map(stays_safe)).await, [true; 8]);
     Ok(())
 }
+
+/// A connection is pinged after 5 s of silence, as after a restart of etcd. If it ended, all answers on their way would be lost.
+#[tokio::test]
+async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let way = world.detour()?;
+    let mut watch = way.client().await?.watch("key", None).await?;
+    watch.message().await?;
+    way.link.set(Mode::LateAnswers(Duration::from_secs(3)));
+    let news = timeout(Duration::from_secs(9), watch.message()).await;
+    assert!(news.is_err(), "{news:?}");
+    Ok(())
+}
