@@ -5,7 +5,7 @@
 //! 1. All timers and sockets, if that worker drove them while the others slept (tokio #4730). A [`Nudger`] wakes another.
 //! 2. The task that the blocking task has woken or spawned last. [`share_woken_task`] lets another worker take it.
 //!
-//! A runtime with one thread gets neither. So a paused clock stays deterministic.
+//! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger.
 
 use std::convert::Infallible;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -47,8 +47,12 @@ impl Nudger {
         let (alive, ended) = channel();
         let nudged = runtime.clone();
         let started = thread::Builder::new().name(THREAD.to_owned()).spawn(move || {
+            let mut nudge = nudged.spawn(async {});
             while ended.recv_timeout(NUDGE) == Err(RecvTimeoutError::Timeout) {
-                nudged.spawn(async {});
+                // They would pile up in a runtime that hangs.
+                if nudge.is_finished() {
+                    nudge = nudged.spawn(async {});
+                }
             }
         });
         if let Err(error) = started {

@@ -1,6 +1,6 @@
 //! Calls to etcd with a time limit, and reads that are repeated if that may help.
 
-use std::future::{Future, ready};
+use std::future::{Future, poll_fn, ready};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -80,10 +80,12 @@ impl Requests {
         &self,
         call: F,
     ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
-        self.call_in_own_task(call).map(|outcome| {
-            // The end of a call wakes the task of the connection, which also carries the renewals.
+        let mut call = Box::pin(self.call_in_own_task(call));
+        poll_fn(move |context| {
+            let polled = call.as_mut().poll(context);
+            // The begin and the end of a call wake the tasks of the connection, which also carries the renewals.
             share_woken_task();
-            outcome
+            polled
         })
     }
 

@@ -38,6 +38,7 @@ use crate::error::Loss;
 use crate::name::Key;
 use crate::owner::lease_of;
 use crate::printable::printable;
+use crate::workers::share_woken_task;
 
 /// A request without an answer for so long may be lost. A new call then sends its own.
 const SLOW: Duration = Duration::from_millis(200);
@@ -126,7 +127,8 @@ impl Core {
     pub(super) fn give_up(self: &Arc<Self>, place: &Arc<PlaceView>) {
         let Wish { name, rule, mode, .. } = &*place.wish;
         if *mode != WaitMode::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
-            return self.release(place, HandOver::AtOnce);
+            self.release(place, HandOver::AtOnce);
+            return share_woken_task();
         }
         self.report_under(Some(&place.lease), |running| {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());

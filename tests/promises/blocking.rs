@@ -4,12 +4,14 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::mpsc;
 
-use futures_util::future::select;
+use futures_util::future::{select, try_join_all};
 use futures_util::{FutureExt as _, TryFutureExt as _};
-use tenure::Health;
+use tenure::etcd_client::{Client, Txn};
 use tenure::testing::{Etcd, FakeEtcd};
+use tenure::{Health, Session};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::calls::{Call, Kind};
@@ -49,7 +51,7 @@ fn the_lease_is_renewed_while_work_blocks_the_worker_that_drove_the_timers() {
 fn other_names_are_served_while_a_task_blocks_after_its_call() {
     let exception = |call: &Call| match call.name {
         _ if !matches!(call.kind, Kind::Waits | Kind::With) => Some("it does not return by itself"),
-        "Group::wait_for" | "Guard::lost" | "MultiGuard::lost" => Some("it does not return by itself"),
+        "Guard::lost" | "MultiGuard::lost" => Some("it does not return by itself"),
         "Session::close" => Some("the session has ended"),
         _ => None,
     };
@@ -57,6 +59,9 @@ fn other_names_are_served_while_a_task_blocks_after_its_call() {
         let (returned, has_returned) = oneshot::channel();
         let (call, caller) = (stage.call, stage.caller.clone());
         let (_blocked, unblocked) = mpsc::channel::<()>();
+        let rival = stage.rival().await.caller;
+        let members = if call.name == "Group::wait_for" { 2 } else { 0 };
+        let _members = try_join_all((0..members).map(async |_| rival.group().join("").await)).await.unwrap();
         stage.order(Order::Return);
         stage.runtime.spawn(async move {
             let _kept = (call.start)(caller).await;
@@ -66,7 +71,7 @@ fn other_names_are_served_while_a_task_blocks_after_its_call() {
         soon("it returns", has_returned).await.unwrap();
 
         let name = format!("{}-other", call.name);
-        let held = stage.rival().await.caller.session.mutex(&name).lock().await.unwrap();
+        let held = rival.session.mutex(&name).lock().await.unwrap();
         let session = &stage.caller.session;
         let lease = session.lease_id();
         let mut ticket = stage.within(SECOND, "another name is queued", session.mutex(&name).enqueue()).await.unwrap();
@@ -174,16 +179,44 @@ fn a_guard_is_released_and_other_names_are_locked_while_its_owner_blocks() -> Te
 /// Its place would otherwise get the lock, and keep it from everybody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_that_gives_up_and_blocks_leaves_the_queue() -> TestResult {
-    let etcd = FakeEtcd::new();
-    let (ours, theirs) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
-    let _held = theirs.mutex("name").lock().await?;
-    let (gave_up, has_given_up) = oneshot::channel();
+    for is_candidate in [false, true] {
+        let etcd = FakeEtcd::new();
+        let (ours, theirs) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+        let _held = theirs.mutex("name").lock().await?;
+        let (gave_up, has_given_up) = oneshot::channel();
+        let (_blocked, unblocked) = mpsc::channel::<()>();
+        tokio::spawn(async move {
+            let has_answer = if is_candidate {
+                ours.election("name").try_campaign_for("", SECOND / 2).await.is_ok()
+            } else {
+                ours.mutex("name").try_lock_for(SECOND / 2).await.is_ok()
+            };
+            let _ = gave_up.send(has_answer);
+            let _ = unblocked.recv();
+        });
+        assert!(has_given_up.await?);
+        until("its key is gone", async || theirs.mutex("name").queue().await.unwrap().len() == 1).await;
+    }
+    Ok(())
+}
+
+/// As in a `join!` of a request and of work that blocks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_names_are_served_while_a_task_blocks_after_it_has_begun_a_request() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let session = Session::builder(Client::connect(etcd.endpoints(), None).await?).ttl(LONG).open().await?;
+    let guard = session.mutex("name").lock().await?;
+    let (begun, has_begun) = oneshot::channel();
     let (_blocked, unblocked) = mpsc::channel::<()>();
     tokio::spawn(async move {
-        let _ = gave_up.send(ours.mutex("name").try_lock_for(SECOND / 2).await.is_ok());
-        let _ = unblocked.recv();
+        // The tasks of the connection are idle by then.
+        sleep(SECOND / 2).await;
+        let blocking = async move {
+            let _ = begun.send(());
+            let _ = unblocked.recv();
+        };
+        let _ = tokio::join!(guard.txn(Txn::new()), blocking);
     });
-    assert!(has_given_up.await?);
-    until("its key is gone", async || theirs.mutex("name").queue().await.unwrap().len() == 1).await;
-    Ok(())
+    has_begun.await?;
+    Ok(soon("another name is locked", session.mutex("other").lock()).await?.unlock().await?)
 }

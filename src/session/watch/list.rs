@@ -13,6 +13,7 @@ use crate::name::{Key, Revision};
 use crate::retry::{self, Delays};
 use crate::session::Core;
 use crate::sync::lock;
+use crate::workers::share_woken_task;
 use etcd_client::{GetOptions, KeyValue};
 
 /// Watches one key or a prefix, and lists it after each change. Dropping it ends the watch.
@@ -84,6 +85,7 @@ impl Drop for ListWatch {
     fn drop(&mut self) {
         let watcher: Arc<dyn Watcher> = self.signal.clone();
         self.core.watches.unwatch(&self.key, &watcher);
+        share_woken_task();
     }
 }
 
