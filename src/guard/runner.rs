@@ -107,7 +107,7 @@ impl<'a> Runner<'a> {
                 self.fire_in_trouble(ending.clone());
             }
             Some(match unless(self.grace_period(), work).await? {
-                Ok(output) if ending.is_some_and(CancellationToken::is_cancelled) => WorkEnd::Heeded(output),
+                Ok(output) if ending.is_some_and(|ending| self.has_to_end(ending)) => WorkEnd::Heeded(output),
                 Ok(output) => WorkEnd::Finished(output),
                 Err(panic) => WorkEnd::Panicked(Panic(panic)),
             })
@@ -161,6 +161,11 @@ impl<'a> Runner<'a> {
             ending.cancel();
         });
         share_woken_task();
+    }
+
+    /// Work that watches the health can see the jeopardy before its `ending` has fired.
+    fn has_to_end(&self, ending: &CancellationToken) -> bool {
+        ending.is_cancelled() || !self.guards[0].session.health().borrow().is_safe()
     }
 
     async fn stopped(&self) {

@@ -289,6 +289,22 @@ async fn a_slot_that_the_shutdown_has_broken_off_is_tried_again() -> TestResult 
     Ok(())
 }
 
+/// The work and the task that fires `ending` are woken in any order.
+#[tokio::test(start_paused = true)]
+async fn work_that_returns_because_it_sees_the_jeopardy_has_not_finished() -> TestResult {
+    for _ in 0..16 {
+        let etcd = distant_etcd();
+        let session = &etcd.session(TTL).await?;
+        let work = async |_| {
+            etcd.disconnect(session);
+            session.health().wait_for(|health| !health.is_safe()).await.map(drop)
+        };
+        let running = session.election("e").grace(TTL).try_run("", CancellationToken::new(), work);
+        assert!(timeout(2 * TTL, running).await.is_err());
+    }
+    Ok(())
+}
+
 /// With `every`, the compiler says of each that `Send` "is not general enough".
 #[tokio::test(start_paused = true)]
 async fn a_schedule_can_be_spawned_with_work_that_borrows() -> TestResult {
