@@ -93,7 +93,7 @@ impl Election {
     /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
     /// hands over to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
     ///
-    /// At shutdown, and at its first [`step_down`](Self::step_down), a leader resigns for the candidate with the highest
+    /// At shutdown, and usually in [`step_down`](Self::step_down), a leader resigns for the candidate with the highest
     /// priority. The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
     /// The leader waits 2 s at most for them, and then resigns in any case.
     ///

@@ -15,6 +15,9 @@ use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, WorkEnd};
 use crate::retry;
 
+/// After a term of so many TTLs, earlier failures are forgiven. It is a good term at the default `min_term`.
+const LONG_TERM: u32 = 30;
+
 impl Election {
     /// Returns the present term if a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone leads,
     /// and `None` otherwise.
@@ -156,8 +159,8 @@ impl Election {
     ///
     /// The term ends as at shutdown: [`ending`](Leadership::ending) fires, the work has its [`grace`](Self::grace)
     /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). If it has already
-    /// given up or lost a term in this call of `run`, the oldest candidate leads instead. Then it campaigns again, behind the
-    /// other candidates. If there are none, it is elected again.
+    /// given up or lost a term in this call of `run`, and the present one is shorter than 30 TTLs, the oldest candidate leads
+    /// instead. Then it campaigns again, behind the other candidates. If there are none, it is elected again.
     ///
     /// Returns `true` once etcd has confirmed, and `false` if this replica does not lead.
     ///
@@ -220,7 +223,8 @@ impl Election {
             let elected = Instant::now();
             // If replicas that fail chose their successors, two of them could lead in turn for ever.
             let may_choose = |outcome: &WorkEnd<_>| {
-                shutdown.is_cancelled() || !has_failed && matches!(outcome, WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped)
+                let is_trusted = shutdown.is_cancelled() || !has_failed || elected.elapsed() / LONG_TERM >= ttl;
+                is_trusted && matches!(outcome, WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped)
             };
             let (outcome, resigned) = self.lead(&term, &mut work, may_choose).await;
             has_failed |= !term.is_outranked.load(Ordering::Relaxed);

@@ -233,6 +233,8 @@ enum Failing {
     Returns,
     /// The process ends with an error, and is started again.
     Restarts,
+    /// The same, after the work has begun the shutdown of its service.
+    ShutsDown,
 }
 
 async fn keep_failing(election: Election, failing: Failing, after: Duration) -> tenure::Result<()> {
@@ -246,19 +248,25 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
         let shutdown = CancellationToken::new();
         match failing {
             Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
-            Failing::Restarts => {
-                let ended = election.clone().try_run("", shutdown, |term| work(term).map(Err::<(), ()>)).await?;
+            Failing::Restarts | Failing::ShutsDown => {
+                let fail = |()| {
+                    if matches!(failing, Failing::ShutsDown) {
+                        shutdown.cancel();
+                    }
+                    Err::<(), ()>(())
+                };
+                let ended = election.clone().try_run("", shutdown.clone(), |term| work(term).map(fail)).await?;
                 assert!(ended.is_err());
             }
         }
     }
 }
 
-/// Their database is away. Terms of 40 TTLs count as good ones, so the probation does not grow.
+/// Their database is away.
 #[tokio::test(start_paused = true)]
 async fn preferred_replicas_that_keep_failing_let_the_standby_lead() -> TestResult {
-    for failing in [Failing::StepsDown, Failing::Returns, Failing::Restarts] {
-        for after in [TTL / 10, 3 * TTL / 2, 40 * TTL] {
+    for failing in [Failing::StepsDown, Failing::Returns, Failing::Restarts, Failing::ShutsDown] {
+        for after in [TTL / 10, 3 * TTL / 2, 25 * TTL] {
             let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
             for _ in 0..2 {
                 fleet.replicas.spawn(keep_failing(etcd.session(TTL).await?.election("e").priority(10), failing, after));
@@ -268,6 +276,24 @@ async fn preferred_replicas_that_keep_failing_let_the_standby_lead() -> TestResu
             sleep(3 * after + TTL / 10).await;
             assert_eq!(fleet.terms(), ["standby"], "{failing:?} after {after:?}");
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_chooses_its_successor_again_after_a_long_term() -> TestResult {
+    for (term, next) in [(TTL, "canary"), (31 * TTL, "best")] {
+        let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
+        let first = etcd.session(TTL).await?.election("e").priority(10);
+        fleet.start("first", &first).await;
+        assert!(first.step_down().await?);
+        until("it leads again", async || first.term().is_some()).await;
+        for (name, priority) in [("canary", 0), ("best", 10)] {
+            fleet.start(name, &etcd.session(TTL).await?.election("e").priority(priority)).await;
+        }
+        sleep(term).await;
+        assert!(first.step_down().await?);
+        equals("terms", vec!["first", "first", next], async || fleet.terms()).await;
     }
     Ok(())
 }
