@@ -82,7 +82,7 @@ impl Session {
     /// are released, and the call starts again.
     ///
     /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it asks for all others in one
-    /// transaction. If one of them is taken, it locks them one after the other.
+    /// transaction. If one of them is taken, it takes those before that one, and waits.
     ///
     /// # Errors
     ///
@@ -258,7 +258,7 @@ impl WaitForAll {
     async fn try_together(self, mutexes: &[Mutex]) -> Result<Together> {
         let session = mutexes[0].queue.session();
         let wish = |mutex: &Mutex| mutex.queue.wish(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), WaitMode::Try);
-        let wishes = mutexes.iter().take(TOGETHER).map(wish).collect::<Result<Vec<_>>>()?;
+        let wishes = mutexes.iter().map(wish).collect::<Result<Vec<_>>>()?;
         Claim::try_together(session, &wishes, self.time_left().max(ANSWER).min(session.core().call_limit)).await
     }
 }
@@ -266,30 +266,31 @@ impl WaitForAll {
 impl Gathered {
     /// Locks the mutexes in their order.
     async fn complete(&mut self, mutexes: &[Mutex], wait: WaitForAll) -> Result<Option<MultiGuard>> {
-        // The first one is locked alone. So of two calls with the same names, only one asks for the others.
-        let Some(first) = wait.lock(&mutexes[0]).await? else { return Ok(None) };
-        self.add(first);
-
-        while let rest @ [_, _, ..] = &mutexes[self.guards.len()..] {
-            match unless_lost(&self.guards, wait.try_together(rest)).await? {
+        // How many names to try next. The first is locked alone, so of two calls with the same names only one tries the others.
+        let mut width = 1;
+        while let rest @ [next, ..] = &mutexes[self.guards.len()..] {
+            let tried = &rest[..width.min(rest.len())];
+            width = TOGETHER;
+            if tried.len() <= 1 {
+                let Some(guard) = unless_lost(&self.guards, wait.lock(next)).await?? else { return Ok(None) };
+                self.add(guard);
+                continue;
+            }
+            match unless_lost(&self.guards, wait.try_together(tried)).await? {
                 Ok(Together::Granted(claims)) => {
-                    for (mutex, claim) in rest.iter().zip(claims) {
+                    for (mutex, claim) in tried.iter().zip(claims) {
                         self.add(mutex.queue.grant(claim));
                     }
                 }
-                Ok(Together::Taken) if !wait.may_wait() => return Ok(None),
+                Ok(Together::Taken(_)) if !wait.may_wait() => return Ok(None),
                 Err(error) if !wait.may_wait() => return Err(error),
-                Ok(Together::Taken) => {
+                Ok(Together::Taken(index)) => {
                     self.has_met_others = true;
-                    break;
+                    width = index;
                 }
-                Ok(Together::Undecided) | Err(_) => break,
+                Ok(Together::Undecided) => width = tried.len() / 2,
+                Err(_) => width = 1,
             }
-        }
-
-        for mutex in &mutexes[self.guards.len()..] {
-            let Some(guard) = unless_lost(&self.guards, wait.lock(mutex)).await?? else { return Ok(None) };
-            self.add(guard);
         }
         Ok(Some(MultiGuard { guards: take(&mut self.guards) }))
     }

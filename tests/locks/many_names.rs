@@ -257,3 +257,19 @@ async fn sixty_five_names_are_locked_in_two_revisions() -> TestResult {
     })
     .await
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_name_that_is_taken_costs_a_few_round_trips() -> TestResult {
+    for taken in ["ours/001", "ours/030", "ours/063"] {
+        let etcd = FakeEtcd::new();
+        let held = etcd.session(LONG).await?.mutex(taken).lock().await?;
+        let session = far_session(&etcd).await?;
+        let asked = Instant::now();
+        let (guards, ()) = tokio::join!(session.lock_all(names(64)), async {
+            sleep(2 * ROUND_TRIP).await;
+            drop(held);
+        });
+        assert!(guards?.is_valid() && asked.elapsed() <= 6 * ROUND_TRIP, "{taken}: {:?}", asked.elapsed());
+    }
+    Ok(())
+}

@@ -37,8 +37,8 @@ pub(crate) struct Claim {
 pub(crate) enum Together {
     /// The first so many hold. The others were not tried.
     Granted(Vec<Claim>),
-    /// Somebody else is in the way of one.
-    Taken,
+    /// Somebody else is in the way of the one with this index, and of none before it.
+    Taken(usize),
     /// Only single tries can tell: etcd refuses the transaction, or a key is in the way that may not count.
     Undecided,
 }
@@ -72,8 +72,8 @@ impl Claim {
         if !claims.is_empty() && claims.iter().all(|claim| claim.has_reached(Progress::Granted)) {
             return Ok(Together::Granted(claims));
         }
-        let is_taken = places.iter().any(|place| matches!(place.status().ended, Some((End::NotFree, _))));
-        Ok(if is_taken { Together::Taken } else { Together::Undecided })
+        let taken = places.iter().position(|place| matches!(place.status().ended, Some((End::NotFree, _))));
+        Ok(taken.map_or(Together::Undecided, Together::Taken))
     }
 
     pub(crate) fn place(&self) -> Option<&Arc<PlaceView>> {
