@@ -65,7 +65,9 @@ pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl Asyn
 /// Tests a row on a real etcd. Each replica has a runtime with two workers, where nothing else happens. The cell itself runs
 /// on another runtime, so it wakes neither of them.
 pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
-    const SIDE_BY_SIDE: usize = 36;
+    // The cells of the small rows wait for renewals. Those of a large one would only take the processor from each other.
+    let cells = Vec::from_iter(columns(exception));
+    let side_by_side = if cells.len() > 40 { 4 } else { cells.len() };
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let etcd = Etcd::start().await.unwrap();
         let endpoints = etcd.endpoints();
@@ -74,7 +76,8 @@ pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl Asyn
             let workers = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
             // This client has one connection for good, so nothing gets round one that waits for the blocked worker.
             let connecting = Client::connect(endpoints.clone(), None);
-            let opening = async { Session::builder(connecting.await.unwrap()).ttl(TTL).open().await.unwrap() };
+            let opening =
+                async { Session::builder(connecting.await.unwrap()).ttl(TTL).patience(LONG).open().await.unwrap() };
             let session = workers.spawn(opening).await.unwrap();
             let mut stage = Stage::with(session, etcd.clone(), call, options).await;
             stage.runtime = workers.handle().clone();
@@ -84,7 +87,7 @@ pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl Asyn
             workers.shutdown_background();
             (call, has_passed)
         };
-        judge("etcd", stream::iter(columns(exception)).map(passes).buffer_unordered(SIDE_BY_SIDE).collect().await);
+        judge("etcd", stream::iter(cells).map(passes).buffer_unordered(side_by_side).collect().await);
     });
 }
 
