@@ -88,6 +88,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![warn(clippy::disallowed_methods)]
 
+mod backoff;
 mod client;
 mod clock;
 mod election;
@@ -106,7 +107,6 @@ mod printable;
 mod queue;
 mod reach;
 mod registration;
-mod retry;
 mod revocation;
 mod session;
 mod sync;

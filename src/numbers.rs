@@ -12,6 +12,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::engine::value::{InPool, Value};
 use crate::error::{Error, Result};
@@ -19,7 +20,6 @@ use crate::guard::Guard;
 use crate::guard::runner::Runner;
 use crate::lock::Mutex;
 use crate::name::Name;
-use crate::retry;
 use crate::session::Session;
 use crate::session::watch::list::ListWatch;
 use etcd_client::{GetOptions, KeyValue};
@@ -236,7 +236,7 @@ impl NumberPool {
         let name = self.waiters.queue.name()?;
         let session = self.waiters.session();
         let mut pool = ListWatch::over_prefix(session.core(), name.prefix().to_owned());
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         loop {
             let Some(free) = self.first_free(&name, &pool.next().await?, order_of(session.identity())) else {
                 continue;

@@ -30,9 +30,9 @@ use self::share::Share;
 use self::turns::Turns;
 pub use self::view::Assignment;
 use self::view::{View, Views};
+use crate::backoff::{self, Delays};
 use crate::error::{Error, Result};
 use crate::group::Group;
-use crate::retry::{self, Delays};
 use crate::session::Session;
 use etcd_client::GetOptions;
 
@@ -187,7 +187,7 @@ impl Partitions {
                 Some((index, ended)) = running.next() => {
                     match ended {
                         Ok(Ended::TooSoon) => {
-                            pauses.entry(index).or_insert_with(retry::delays);
+                            pauses.entry(index).or_insert_with(backoff::delays);
                         }
                         Ok(Ended::InGoodOrder) => {
                             pauses.remove(&index);

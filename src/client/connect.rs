@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::endpoints::Endpoints;
 use super::first_options;
 use super::requests::{Connected, SLOW_LOGIN};
+use crate::backoff;
 use crate::error::{Error, Result, Verdict, code, verdict};
 use crate::reach::warnings::Opening;
 use crate::reach::{Options, Reach, address, invalid};
-use crate::retry;
 use etcd_client::{self, Client, ConnectOptions};
 
 /// The time limit for connecting, and for opening a session if nobody listens at the endpoints.
@@ -166,7 +166,7 @@ pub(crate) async fn log_in(
     }
     // A slow name server does not count against etcd's time limit, but it counts against `patience`.
     let begun = if patience.is_some() { asked } else { Instant::now() };
-    let mut delays = retry::delays();
+    let mut delays = backoff::delays();
     let mut clients = FuturesUnordered::new();
     let answer = patience.unwrap_or(CALL_LIMIT);
     let opening = Opening::begin(&names, patience);

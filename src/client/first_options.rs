@@ -7,10 +7,10 @@ use std::time::Duration;
 use etcd_client::ConnectOptions;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::backoff;
 use crate::error::{Error, Result, code, system_words};
 use crate::reach::warnings::Opening;
 use crate::reach::{Reach, invalid};
-use crate::retry;
 
 /// Even a short patience leaves this much time to read some files.
 const SHORTEST: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(super) async fn read(
     let unread =
         |why: &str| Error::told(code::UNAVAILABLE, &format!("cannot read the connect options: {why}")).at(names);
     let begun = Instant::now();
-    let mut delays = retry::delays();
+    let mut delays = backoff::delays();
     let opening = Opening::begin(names, patience);
     opening.failed(&unread(STALLED));
     loop {

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::budget::Budget;
 use super::kv::Kv;
+use crate::backoff::{self, Delays};
 use crate::engine::credit::Extra;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
 use crate::reach::Reach;
-use crate::retry::{self, Delays};
 use crate::sync::lock;
 use crate::workers::share_woken_task;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
@@ -173,7 +173,7 @@ impl Requests {
     /// Repeats calls that do no harm twice, until they succeed. Logs in again if the token has expired. Returns an error
     /// if etcd refuses a call or the login for good. The caller limits the time.
     pub(crate) async fn retry<T, F: Future<Output = Result<T, CallError>>>(&self, calls: impl Fn() -> F) -> Result<T> {
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         loop {
             match calls().await {
                 Ok(reply) => return Ok(reply),
@@ -198,7 +198,7 @@ impl Requests {
     /// Returns an error if etcd refuses for good, as when the user may not write a key of the lease. Nobody renews the
     /// lease then, so it expires by itself.
     pub(crate) async fn revoke(&self, lease: i64) -> Result<()> {
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         loop {
             match self.call(self.client.lease_client().revoke(lease)).await {
                 Err(error) if error.verdict() != Verdict::NoLease => self.recover(error).await?,
@@ -213,7 +213,7 @@ impl Requests {
     /// Every failure without that proof is [`Error::Unknown`].
     pub(crate) async fn write_once(&self, txn: &Txn) -> Result<TxnResponse> {
         let until = Instant::now() + self.call_limit;
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         loop {
             let mut kv = self.kv.clone();
             let error = match self.call(kv.txn(txn.clone())).await {
@@ -249,7 +249,7 @@ impl Requests {
         read: impl Fn(Kv) -> F,
     ) -> Result<T> {
         let until = Instant::now() + self.call_limit;
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         let mut answers = FuturesUnordered::new();
         loop {
             let kv = self.kv.lingering(Instant::now() + self.call_limit);

@@ -23,6 +23,7 @@ use tokio_stream::Stream;
 pub use self::step::Observation;
 use self::step::{Event, ObserverState, What, step};
 use super::Leader;
+use crate::backoff;
 use crate::client::data_below;
 use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
@@ -30,7 +31,6 @@ use crate::client::watch_token::WatchToken;
 use crate::error::{CallError, Error, Result, Verdict, is_denial, verdict};
 use crate::name::{Key, Name};
 use crate::printable::printable;
-use crate::retry;
 use crate::session::{Core, Session};
 use etcd_client::{self, EventType, GetOptions, GetResponse, WatchOptions, WatchResponse, WatchStream};
 
@@ -160,7 +160,7 @@ impl Observer {
     }
 
     async fn observe(&mut self) -> Error {
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         let mut afresh = false;
         let mut token = WatchToken::default();
         loop {
@@ -172,7 +172,7 @@ impl Observer {
                 Err(why) => why,
             };
             // A compaction or a rewind shows that etcd answers again, so the back-off starts anew.
-            if opened.elapsed() > retry::LASTING || matches!(why, Break::Compacted | Break::Rewound) {
+            if opened.elapsed() > backoff::LASTING || matches!(why, Break::Compacted | Break::Rewound) {
                 delays.reset();
             }
             let why = match why {

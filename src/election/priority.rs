@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::give_way::to_bytes;
 use super::leadership::Leadership;
+use crate::backoff;
 use crate::error::{Error, Result};
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::is_child;
@@ -24,7 +25,6 @@ use crate::owner::lease_of;
 use crate::printable::printable;
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
-use crate::retry;
 use crate::session::own_key::OwnKey;
 use crate::session::watch::list::ListWatch;
 use etcd_client::{GetOptions, KeyValue};
@@ -140,7 +140,7 @@ impl Preference {
     async fn wait_for_better(self, queue: &QueueHandle, term: &Leadership) {
         sleep(self.min_term).await;
         let mut logged = None;
-        let mut delays = retry::delays_up_to(queue.session().ttl());
+        let mut delays = backoff::delays_up_to(queue.session().ttl());
         // Boxed, since every `run` would carry these kilobytes.
         while let Err(error) = Box::pin(self.make_way(queue, term)).await {
             let said = Some(error.to_string());
@@ -158,7 +158,7 @@ impl Preference {
         let name = queue.name()?;
         let prefix = name.beside(ROOM);
         let mut announcements = ListWatch::over_prefix(core, prefix.clone());
-        let mut delays = retry::delays_up_to(queue.session().ttl());
+        let mut delays = backoff::delays_up_to(queue.session().ttl());
         loop {
             let mut better = priorities(&prefix, &announcements.next().await?);
             better.retain(|_, priority| *priority > self.priority);

@@ -12,9 +12,9 @@ use tokio_stream::StreamExt as _;
 
 use super::shared::{Role, Shared};
 use super::{Election, Leader, Observation, Observations};
+use crate::backoff;
 use crate::error::Error;
 use crate::name::Name;
-use crate::retry;
 use crate::session::{Core, Health};
 use crate::sync::lock;
 
@@ -88,7 +88,7 @@ struct Follower {
 impl Follower {
     async fn follow(mut self, name: Arc<Name>) {
         let mut observations = None;
-        let mut delays = retry::delays_up_to(DENIED);
+        let mut delays = backoff::delays_up_to(DENIED);
         let mut not_before = Instant::now();
         let mut term = self.shared.term.subscribe();
         // What etcd has said last.

@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{Election, Leadership};
+use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, WorkEnd};
-use crate::retry;
 
 /// After a term of so many TTLs, earlier failures are forgiven. It is a good term at the default `min_term`.
 const LONG_TERM: u32 = 30;
@@ -208,7 +208,7 @@ impl Election {
     {
         let session = self.queue.session();
         let ttl = session.ttl();
-        let mut pauses = retry::delays_up_to(ttl);
+        let mut pauses = backoff::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
         let mut has_failed = false;
         loop {

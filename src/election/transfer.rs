@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::leadership::Leadership;
+use crate::backoff;
 use crate::election::give_way::{ANSWERS, Consent, REQUESTS, TransferRequest, TransferStage, messages, to_bytes};
 use crate::error::{Error, Result, Verdict};
 use crate::guard::Ending;
@@ -21,7 +22,6 @@ use crate::printable::printable;
 use crate::queue::queries::Read;
 use crate::queue::queries::{self, Owner};
 use crate::queue::waiter::Waiter;
-use crate::retry;
 use crate::session::Core;
 use crate::session::driver::view::Resignation;
 use crate::session::own_key::OwnKey;
@@ -275,7 +275,7 @@ impl Leave {
         let conditions = [stands(&self.own), stands(&self.heir)];
         let delete = TxnOp::delete(self.own.0.to_vec(), None);
         let txn = Txn::new().when(conditions).and_then([delete]).or_else([get(&self.own), get(&self.heir)]);
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         let mut unsure = false;
         loop {
             let mut kv = self.core.kv.clone();

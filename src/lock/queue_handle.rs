@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
 use super::grant::{Grant, Seal};
+use crate::backoff;
 use crate::engine::messages::{WaitMode, Wish};
 use crate::engine::rule::Rule;
 use crate::engine::value::Value;
@@ -19,7 +20,6 @@ use crate::guard::Guard;
 use crate::name::Name;
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
-use crate::retry;
 use crate::session::Session;
 use crate::session::driver::claim::Claim;
 use crate::session::driver::view::Progress;
@@ -134,7 +134,7 @@ impl QueueHandle {
     {
         let mut last_error = Error::Unknown;
         let asking = async {
-            let mut delays = retry::delays();
+            let mut delays = backoff::delays();
             loop {
                 match ask().await {
                     Err(error) if error.may_pass() => last_error = error,

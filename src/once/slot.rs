@@ -12,10 +12,10 @@ use super::expiry::{RecordValue, Retention};
 use super::records::JobRecords;
 use super::status::JobTry;
 use super::times::Window;
+use crate::backoff;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::owner::lease_of;
-use crate::retry;
 use crate::session::Core;
 use crate::session::lease::random_id;
 use crate::session::watch::list::wait_deleted;
@@ -146,7 +146,7 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     core: &Core,
     request: impl Fn() -> F,
 ) -> Result<T> {
-    let mut delays = retry::delays();
+    let mut delays = backoff::delays();
     loop {
         match request().await {
             Err(error) if error.may_pass() => core.pay_repeat(&mut delays).await,
@@ -178,7 +178,7 @@ impl Drop for PendingRecord<'_> {
                         () = wait_deleted(&core, vec![lock]) => {}
                         () = core.closing() => {}
                     }
-                    let mut delays = retry::delays();
+                    let mut delays = backoff::delays();
                     let found = loop {
                         match core.read(|mut kv| async move { kv.get(record.as_str(), None).await }).await {
                             Ok(found) => break found,

@@ -6,9 +6,9 @@ use tokio::time::{sleep, timeout};
 
 use super::core::{Core, Phase};
 use super::lease::{Lease, times};
+use crate::backoff;
 use crate::client::requests::Requests;
 use crate::clock::Moment;
-use crate::retry;
 
 /// If the work of a `run` takes longer than this to be dropped, a warning is logged.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
         let Err(error) = requests.revoke(lease.id).await else { return };
         tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session asks until it expires");
         // The caller of `close` expects that the keys are gone when it returns, and an operator may give the permission.
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         while requests.revoke(lease.id).await.is_err() {
             sleep(delays.next()).await;
         }

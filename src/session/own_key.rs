@@ -21,10 +21,10 @@ use self::writer::{KeyWriter, Unwritten};
 use super::Core;
 use super::lease::{Lease, REASON_LIMIT};
 use super::watch::list::ListWatch;
+use crate::backoff::{self, Delays};
 use crate::error::{Error, Loss, Result};
 use crate::name::{Key, Revision};
 use crate::owner::{identity, lease_of};
-use crate::retry::{self, Delays};
 use etcd_client::KeyValue;
 
 /// The age at which a key is watched for its deletion: a short message costs no watch.
@@ -108,7 +108,7 @@ impl OwnKey {
             lease: None,
             seen: None,
             watch: None,
-            delays: retry::delays(),
+            delays: backoff::delays(),
         };
         let given_up = CancellationToken::new();
         let (confirm, deleted) = oneshot::channel();

@@ -17,11 +17,11 @@ use super::close::close;
 use super::core::{Core, Phase};
 use super::health::Health;
 use super::lease::{Lease, random_id, times};
+use crate::backoff;
 use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment, nap};
 use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
 use crate::reach::warnings::RenewalFailure;
-use crate::retry;
 use etcd_client::{self, LeaseGrantOptions};
 
 /// How long to wait for a lease before another member is asked, so that a member that hangs does not use up all the
@@ -89,7 +89,7 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
 /// Returns the next lease, or `None` if the session was closed before there was one.
 async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
     let core = &renewer.core;
-    let mut delays = retry::delays();
+    let mut delays = backoff::delays();
     loop {
         let mut granting = pin!(renewer.grant(core.call_limit));
         let granted = tokio::select! {

@@ -30,7 +30,7 @@ async fn runs(schedule: &mut Schedule<'_>, expected: &str) {
 }
 
 async fn skips(schedule: &mut Schedule<'_>, expected: &str) {
-    let mut delays = crate::retry::delays_up_to(MINUTE);
+    let mut delays = crate::backoff::delays_up_to(MINUTE);
     let settles = async {
         while schedule.settled.is_none_or(|window| window.due != time(expected)) {
             timeout(delays.next(), schedule.next()).await.expect_err("the slot has run");

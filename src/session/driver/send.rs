@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 
 use super::state::RunningEngine;
 use super::view::PlaceView;
+use crate::backoff;
 use crate::client::data_below;
 use crate::engine::bundle::{Bundle, BundleReply};
 use crate::engine::messages::{Failure, Op, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
-use crate::retry;
 use crate::session::core::Core;
 
 impl Core {
@@ -116,7 +116,7 @@ impl Core {
         }
         self.pass_on(first, failure, error);
         if failure != Failure::Never || bundle.deletes() {
-            sleep(retry::delay(first.failures)).await;
+            sleep(backoff::delay(first.failures)).await;
         }
         reply
     }

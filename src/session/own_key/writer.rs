@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 
+use crate::backoff;
 use crate::error::{CallError, Error, Verdict};
 use crate::name::Revision;
 use crate::owner::lease_of;
-use crate::retry;
 use crate::session::Core;
 use crate::session::lease::Lease;
 use etcd_client::{self, Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
@@ -93,7 +93,7 @@ impl KeyWriter {
             self.earlier_lease = self.lease;
             self.lease = lease.id;
         }
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         while lease.loss().is_none() {
             match self.attempt(core, lease, value).await {
                 WriteOutcome::Written => {
@@ -221,7 +221,7 @@ impl KeyWriter {
         if self.created == 0 && !self.unsure && !self.may_exist {
             return Ok(true);
         }
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         let mut may_fence = true;
         let begun = Instant::now();
         let mut on = lease.id;

@@ -7,10 +7,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 use super::Renewer;
+use crate::backoff;
 use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::reach::warnings::Opening;
-use crate::retry;
 use crate::session::lease::Lease;
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
@@ -25,7 +25,7 @@ impl Renewer {
         let opening = Opening::begin(&self.requests.endpoints, patience);
         let mut begun = None;
         let mut earlier = None;
-        let mut delays = retry::delays();
+        let mut delays = backoff::delays();
         loop {
             let turn = TURNS.acquire().await.expect("it is never closed");
             // Waiting for a turn does not count against etcd's time limit, but it counts against `patience`.

@@ -27,7 +27,7 @@ use crate::session::core::Core;
 use crate::session::health::Health;
 use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_LIMIT};
-use crate::{retry, telemetry};
+use crate::{backoff, telemetry};
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 
@@ -59,7 +59,7 @@ impl Renewals<'_> {
     /// Renews the lease until it is lost.
     pub(super) async fn run(&self) -> Loss {
         let lease = self.lease;
-        let mut pauses = retry::delays_up_to(times::pause(lease.ttl));
+        let mut pauses = backoff::delays_up_to(times::pause(lease.ttl));
         let mut streams: Vec<BoxFuture<'_, StreamEnd>> = Vec::new();
         loop {
             if needs_another(lease, streams.len()) {

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use super::{Scope, Watcher};
+use crate::backoff::{self, Delays};
 use crate::engine::messages::Notice;
 use crate::error::{Error, Result, code};
 use crate::name::{Key, Revision};
-use crate::retry::{self, Delays};
 use crate::session::Core;
 use crate::sync::lock;
 use crate::workers::share_woken_task;
@@ -42,7 +42,7 @@ impl ListWatch {
         let signal = Arc::new(ListSignal::default());
         // If the watch has already started, its earlier events went to others, so a read is due.
         let due = core.watches.watch(&key, scope, None, signal.clone()).is_some();
-        Self { core: core.clone(), key, scope, signal, due, delays: retry::delays() }
+        Self { core: core.clone(), key, scope, signal, due, delays: backoff::delays() }
     }
 
     /// Returns the present keys: first when the watch has started, then after each possible change. Retries what can

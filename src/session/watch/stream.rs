@@ -23,7 +23,7 @@ use crate::error::{Verdict, is_denial};
 use crate::name::Revision;
 use crate::printable::printable;
 use crate::session::core::{Core, FinishOnPanic};
-use crate::{retry, telemetry};
+use crate::{backoff, telemetry};
 use etcd_client::{
     Event, EventType, WatchFilterType, WatchOptions, WatchRequestSender, WatchResponse, WatchResponseStream,
 };
@@ -38,7 +38,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 }
 
 async fn keep(core: &Arc<Core>) {
-    let mut delays = retry::delays();
+    let mut delays = backoff::delays();
     let mut token = WatchToken::default();
     let mut is_first = true;
     loop {
@@ -69,7 +69,7 @@ async fn keep(core: &Arc<Core>) {
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
                 // A rewind shows that etcd answers again, so the back-off starts anew.
-                if opened.elapsed() > retry::LASTING || epoch.is_over() {
+                if opened.elapsed() > backoff::LASTING || epoch.is_over() {
                     delays.reset();
                 }
                 sleep(delays.next()).await;
