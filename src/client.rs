@@ -5,7 +5,7 @@
 //! | [`endpoints`] | How may a caller name etcd's addresses? |
 //! | [`connect`] | How is a client connected and logged in? |
 //! | [`first_options`] | What if the connect options of a new client cannot be read? |
-//! | [`reach`](crate::reach), a layer below | Which member gets a request? What happens if it fails or moves? |
+//! | [`transport`](crate::transport), a layer below | Which member gets a request? What happens if it fails or moves? |
 //! | [`requests`] | How long may a call take, and when is it repeated? |
 //! | [`budget`] | How many copies and repeats may be sent while etcd is slow? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |

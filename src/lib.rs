@@ -105,13 +105,13 @@ mod owner;
 mod partitions;
 mod printable;
 mod queue;
-mod reach;
 mod registration;
 mod revocation;
 mod session;
 mod sync;
 mod telemetry;
 mod token;
+mod transport;
 mod viewer;
 mod workers;
 

@@ -14,7 +14,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("engine", &["engine"]),
     ("runtime", &["workers"]),
     ("telemetry", &["telemetry"]),
-    ("connection", &["reach"]),
+    ("connection", &["transport"]),
     ("client", &["client"]),
     ("session", &["session"]),
     ("registration", &["registration"]),

@@ -13,8 +13,8 @@ use super::first_options;
 use super::requests::{Connected, SLOW_LOGIN};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, code, verdict};
-use crate::reach::warnings::Opening;
-use crate::reach::{Options, Reach, address, invalid};
+use crate::transport::warnings::Opening;
+use crate::transport::{Options, Transport, address, invalid};
 use etcd_client::{self, Client, ConnectOptions};
 
 /// The time limit for connecting, and for opening a session if nobody listens at the endpoints.
@@ -134,14 +134,14 @@ impl Target {
     ) -> Result<Connected> {
         address::check(&self.endpoints).map_err(|reason| Error::InvalidOption { option, reason })?;
         let names = self.endpoints.join(", ").into();
-        let reach = Reach::new(self.endpoints.clone(), self.options);
+        let transport = Transport::new(self.endpoints.clone(), self.options);
         if !has_openssl() {
-            return log_in(reach, names, option, patience, purpose).await;
+            return log_in(transport, names, option, patience, purpose).await;
         }
-        let options = purpose.adapt(first_options::read(&reach, option, &names, patience).await?);
+        let options = purpose.adapt(first_options::read(&transport, option, &names, patience).await?);
         let client = Client::connect(self.endpoints, Some(options)).await;
         let client = client.map_err(|error| Error::from(error).at(&names))?;
-        Ok(Connected { client, endpoints: names, reach: None })
+        Ok(Connected { client, endpoints: names, transport: None })
     }
 }
 
@@ -151,18 +151,18 @@ fn has_openssl() -> bool {
     format!("{:?}", ConnectOptions::new()).contains("otls")
 }
 
-/// Connects over `reach`. If the options have a user, waits until etcd has accepted the password.
+/// Connects over `transport`. If the options have a user, waits until etcd has accepted the password.
 pub(crate) async fn log_in(
-    reach: Reach,
+    transport: Transport,
     names: Box<str>,
     option: &'static str,
     patience: Option<Duration>,
     purpose: Purpose,
 ) -> Result<Connected> {
     let asked = Instant::now();
-    let options = purpose.adapt(first_options::read(&reach, option, &names, patience).await?);
+    let options = purpose.adapt(first_options::read(&transport, option, &names, patience).await?);
     if purpose != Purpose::Client {
-        look_up(&reach, &names, patience).await?;
+        look_up(&transport, &names, patience).await?;
     }
     // A slow name server does not count against etcd's time limit, but it counts against `patience`.
     let begun = if patience.is_some() { asked } else { Instant::now() };
@@ -171,7 +171,7 @@ pub(crate) async fn log_in(
     let answer = patience.unwrap_or(CALL_LIMIT);
     let opening = Opening::begin(&names, patience);
     loop {
-        clients.push(reach.client(options.clone()));
+        clients.push(transport.client(options.clone()));
         let Ok(Some(connected)) = timeout(SLOW_LOGIN, clients.next()).await else {
             if begun.elapsed() < answer {
                 continue;
@@ -181,7 +181,7 @@ pub(crate) async fn log_in(
         let error = match connected {
             Ok(client) => {
                 drop(clients);
-                return Ok(Connected { client, endpoints: names, reach: Some(reach) });
+                return Ok(Connected { client, endpoints: names, transport: Some(transport) });
             }
             Err(error @ etcd_client::Error::GRpcStatus(_)) => error,
             Err(error) => return Err(invalid(option, &names, &error)),
@@ -199,12 +199,12 @@ pub(crate) async fn log_in(
 }
 
 /// Waits for the addresses of the endpoints. The search for a member reports a name that has none.
-async fn look_up(reach: &Reach, names: &str, patience: Option<Duration>) -> Result<()> {
+async fn look_up(transport: &Transport, names: &str, patience: Option<Duration>) -> Result<()> {
     let failed = |reason: &str| Error::told(code::UNAVAILABLE, reason).at(names);
     let opening = Opening::begin(names, patience);
     opening.failed(&failed("the DNS look-up takes long"));
     let limit = patience.map_or(LOOK_UP_LIMIT, |patience| patience.max(Duration::from_secs(1)));
-    reach.look_up(limit).await.map_err(|reason| failed(&reason))
+    transport.look_up(limit).await.map_err(|reason| failed(&reason))
 }
 
 pub(crate) fn no_answer(limit: Duration) -> Error {

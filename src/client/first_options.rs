@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::backoff;
 use crate::error::{Error, Result, code, system_words};
-use crate::reach::warnings::Opening;
-use crate::reach::{Reach, invalid};
+use crate::transport::warnings::Opening;
+use crate::transport::{Transport, invalid};
 
 /// Even a short patience leaves this much time to read some files.
 const SHORTEST: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ const STALLED: &str = "tokio's blocking pool is busy, or a file does not answer"
 
 /// Tries until `patience` ends, or once. `names` are the endpoints, and `option` is their name in errors.
 pub(super) async fn read(
-    reach: &Reach,
+    transport: &Transport,
     option: &'static str,
     names: &str,
     patience: Option<Duration>,
@@ -32,7 +32,7 @@ pub(super) async fn read(
     opening.failed(&unread(STALLED));
     loop {
         let left = patience.map_or(Duration::MAX, |patience| patience.saturating_sub(begun.elapsed()).max(SHORTEST));
-        let error = match timeout(left, reach.options()).await {
+        let error = match timeout(left, transport.options()).await {
             Ok(Ok(options)) => return Ok(options),
             Ok(Err(error)) => unread(&shortage(&error).ok_or_else(|| invalid(option, names, &error))?),
             Err(_) => unread(STALLED),

@@ -15,8 +15,8 @@ use super::kv::Kv;
 use crate::backoff::{self, Delays};
 use crate::engine::credit::Extra;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
-use crate::reach::Reach;
 use crate::sync::lock;
+use crate::transport::Transport;
 use crate::workers::share_woken_task;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 
@@ -31,12 +31,12 @@ pub(crate) const SLOW_LOGIN: Duration = Duration::from_secs(1);
 pub(crate) struct Connected {
     pub(crate) client: Client,
     pub(crate) endpoints: Box<str>,
-    pub(crate) reach: Option<Reach>,
+    pub(crate) transport: Option<Transport>,
 }
 
 impl From<Client> for Connected {
     fn from(client: Client) -> Self {
-        Self { client, endpoints: Box::default(), reach: None }
+        Self { client, endpoints: Box::default(), transport: None }
     }
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Requests {
     /// Those of the client, if they are known.
     pub(crate) endpoints: Box<str>,
     /// How the client reaches etcd, if the session has connected it.
-    pub(crate) reach: Option<Reach>,
+    pub(crate) transport: Option<Transport>,
     pub(crate) kv: Kv,
     pub(crate) call_limit: Duration,
     pub(crate) budget: Arc<Budget>,
@@ -65,10 +65,10 @@ type NewToken = Pin<Box<dyn Future<Output = Result<bool, Arc<Error>>> + Send>>;
 
 impl Requests {
     pub(crate) fn new(connected: Connected, call_limit: Duration) -> Self {
-        let Connected { client, endpoints, reach } = connected;
+        let Connected { client, endpoints, transport } = connected;
         let kv = Kv::new(client.kv_client().max_decoding_message_size(MAX_REPLY));
         let budget = Arc::new(Budget::new(call_limit));
-        Self { client, endpoints, reach, kv, call_limit, budget, last_login: Arc::default() }
+        Self { client, endpoints, transport, kv, call_limit, budget, last_login: Arc::default() }
     }
 
     pub(crate) fn watch_client(&self) -> WatchClient {

@@ -24,7 +24,7 @@ use crate::client::connect::{CALL_LIMIT, Connection, Target, connect_options};
 use crate::client::endpoints::Endpoints;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
-use crate::reach::Options;
+use crate::transport::Options;
 use crate::workers::Nudger;
 use crate::{name, telemetry};
 use etcd_client::{Client, ConnectOptions};

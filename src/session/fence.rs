@@ -15,7 +15,7 @@ use crate::client::requests::Requests;
 use crate::engine::messages::{Notice, fence_proves_rewind};
 use crate::error::CallError;
 use crate::name::{self, Key, Revision};
-use crate::reach::LeaseMark;
+use crate::transport::LeaseMark;
 use etcd_client::{PutOptions, TxnOp};
 
 impl Core {
@@ -52,9 +52,9 @@ impl Core {
     /// Tells the session's connections, and those of `renewing`, that the lease was alive at the revision `seen`. So they can
     /// recognise this store at another address.
     pub(super) fn remember_lease(&self, renewing: &Requests, lease: &Lease, seen: Revision) {
-        for reach in [&renewing.reach, &self.reach].into_iter().flatten() {
+        for transport in [&renewing.transport, &self.transport].into_iter().flatten() {
             let key = self.fence_key(lease.id).into();
-            reach.remember_lease(LeaseMark { id: lease.id, key, seen: seen.max(lease.fence()) });
+            transport.remember_lease(LeaseMark { id: lease.id, key, seen: seen.max(lease.fence()) });
         }
     }
 

@@ -21,7 +21,7 @@ use crate::backoff;
 use crate::client::requests::Requests;
 use crate::clock::{Deadline, Moment, nap};
 use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
-use crate::reach::warnings::RenewalFailure;
+use crate::transport::warnings::RenewalFailure;
 use etcd_client::{self, LeaseGrantOptions};
 
 /// How long to wait for a lease before another member is asked, so that a member that hangs does not use up all the

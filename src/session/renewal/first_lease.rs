@@ -10,8 +10,8 @@ use super::Renewer;
 use crate::backoff;
 use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
 use crate::error::{Error, Result, Verdict, verdict};
-use crate::reach::warnings::Opening;
 use crate::session::lease::Lease;
+use crate::transport::warnings::Opening;
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.

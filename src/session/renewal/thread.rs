@@ -84,10 +84,10 @@ impl Isolation {
     }
 
     async fn open(self, core: Arc<Core>, patience: Option<Duration>) -> Result<(Renewer, Arc<Lease>)> {
-        let connected = match (self, &core.requests.reach) {
+        let connected = match (self, &core.requests.transport) {
             (Self::To(target), _) => target.connect(OPTION, patience, Purpose::Renewals).await?,
-            (Self::Beside, Some(reach)) => {
-                log_in(reach.beside(), core.requests.endpoints.clone(), OPTION, patience, Purpose::Renewals).await?
+            (Self::Beside, Some(transport)) => {
+                log_in(transport.beside(), core.requests.endpoints.clone(), OPTION, patience, Purpose::Renewals).await?
             }
             (Self::Beside, None) => {
                 let reason = "the endpoints of the session's client are not known: name them with `isolated`";

@@ -1,4 +1,4 @@
-//! Warns that etcd cannot be reached: where, why, and what follows. The command prints the events of this module.
+//! Warns that etcd cannot be reached: where, why, and what follows.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,6 +9,9 @@ use tokio::time::timeout;
 use super::unanswered::Complaint;
 use crate::error::{Error, code};
 use crate::sync::lock;
+
+/// The command prints the events with this target, and users filter by it. Every event of this file needs it.
+pub(super) const TARGET: &str = "tenure::reach::warnings";
 
 /// How long a session may take to open before it says why.
 const QUIET: Duration = Duration::from_secs(1);
@@ -36,7 +39,7 @@ impl Opening {
                     return;
                 }
                 let reason = last.borrow().text.clone();
-                tracing::warn!("{reason}; trying for up to {patience:?}");
+                tracing::warn!(target: TARGET, "{reason}; trying for up to {patience:?}");
             });
         }
         Self { reason }
@@ -82,6 +85,7 @@ impl RenewalFailure {
             RenewalReasons { .. } => at(endpoints, "no answer, or this process was paused"),
         };
         tracing::warn!(
+            target: TARGET,
             "renewals are failing: {reason}; unless one succeeds, all locks and leaderships are lost in {left:.1?}"
         );
     }
@@ -92,12 +96,15 @@ pub(super) fn no_way(member: &str, Complaint { kinds, refusal }: &Complaint) {
     let kinds: Vec<_> = kinds.iter().map(|kind| kind.plural()).collect();
     let kinds = kinds.join(" and ");
     let reason = refusal.as_deref().unwrap_or("no answer");
-    tracing::warn!("cut off from etcd: {kinds} fail at {member} ({reason}), and no other member serves them");
+    tracing::warn!(
+        target: TARGET,
+        "cut off from etcd: {kinds} fail at {member} ({reason}), and no other member serves them"
+    );
 }
 
 /// Ends the warning of [`no_way`].
 pub(super) fn way_is_back() {
-    tracing::info!("etcd answers again");
+    tracing::info!(target: TARGET, "etcd answers again");
 }
 
 fn at(endpoints: &str, reason: &str) -> String {

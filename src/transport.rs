@@ -1,6 +1,6 @@
 //! The way to etcd: a channel for etcd-client that finds a member that serves, for every connection anew.
 //!
-//! 1. Clones of [`Reach`] share one connection, the *link*. A request takes the link unless some kind of request is
+//! 1. Clones of [`Transport`] share one connection, the *link*. A request takes the link unless some kind of request is
 //!    [overdue](unanswered) there, and otherwise waits for the next one. All requests share the search for it. If the member
 //!    still serves reads, only the overdue kinds wait.
 //! 2. Each search reads the connect options and resolves the names again, so that replaced certificates and moved members
@@ -70,9 +70,9 @@ const DOUBLINGS: u32 = 4;
 
 /// The way to a cluster, and the link that is in use.
 #[derive(Clone)]
-pub(crate) struct Reach(Arc<SharedReach>);
+pub(crate) struct Transport(Arc<SharedTransport>);
 
-struct SharedReach {
+struct SharedTransport {
     route: Arc<Route>,
     current: Mutex<Option<Current>>,
     /// Connections end with the runtime in which they begin. Requests may come from others.
@@ -116,14 +116,14 @@ impl Failed {
     }
 }
 
-impl Reach {
+impl Transport {
     /// Connects with the first request, in the present runtime.
     pub(crate) fn new(endpoints: Vec<String>, options: Options) -> Self {
         Self::of(Route::new(endpoints, options, names::system()).into())
     }
 
     fn of(route: Arc<Route>) -> Self {
-        Self(Arc::new(SharedReach { route, current: Mutex::default(), runtime: Handle::current() }))
+        Self(Arc::new(SharedTransport { route, current: Mutex::default(), runtime: Handle::current() }))
     }
 
     /// The same way with a link of its own, in the present runtime. What is known of the members is shared.
@@ -195,7 +195,7 @@ impl Reach {
     /// Searches in a task of its own, because a caller with a short limit gives up before the search ends.
     fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Link>>, failures: u32) -> SearchOutcome {
         let route = self.0.route.clone();
-        let reach = Arc::downgrade(&self.0);
+        let transport = Arc::downgrade(&self.0);
         let search = self.0.runtime.spawn(async move {
             let found = route.find(&endpoints, old.as_deref()).await;
             let link = found.map_err(|status| Failed::new(status, failures, old))?;
@@ -203,7 +203,7 @@ impl Reach {
             let tending = tokio::spawn(async move {
                 tokio::select! {
                     () = route.follow(&tended) => {}
-                    () = Self::supervise(reach, &tended) => {}
+                    () = Self::supervise(transport, &tended) => {}
                 }
             });
             Ok(Found { link, _tending: AbortOnDropHandle::new(tending).into() })
@@ -213,11 +213,11 @@ impl Reach {
     }
 
     /// Begins the next search as soon as something is overdue on `link`. No request may come to do that: a stream only waits.
-    async fn supervise(reach: Weak<SharedReach>, link: &Link) {
+    async fn supervise(transport: Weak<SharedTransport>, link: &Link) {
         loop {
             link.health.until_overdue().await;
-            if let Some(reach) = reach.upgrade() {
-                Self(reach).newest_search();
+            if let Some(transport) = transport.upgrade() {
+                Self(transport).newest_search();
             }
             // The next search ends this task. None has begun if the one that found `link` was just about to end.
             sleep(SILENCE).await;
@@ -250,7 +250,7 @@ impl Reach {
     }
 }
 
-impl Service<Request<Body>> for Reach {
+impl Service<Request<Body>> for Transport {
     type Response = Response<Body>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Response<Body>, BoxError>>;

@@ -63,5 +63,5 @@ fn replace(old: &Link) {
     if was_reported {
         warnings::way_is_back();
     }
-    tracing::debug!(member = old.name(), "another member of etcd takes over");
+    tracing::debug!(target: "tenure::reach::failover", member = old.name(), "another member of etcd takes over");
 }

@@ -16,7 +16,7 @@ use super::latest::{Earlier, Outcome};
 use super::link::Link;
 use super::names::{Lookup, Names};
 use super::route::Route;
-use super::{LeaseMark, Options, Reach};
+use super::{LeaseMark, Options, Transport};
 use crate::client::connect::{Purpose, log_in};
 use crate::client::requests::Connected;
 use crate::clock::Moment;
@@ -29,11 +29,11 @@ fn addresses(etcd: &Etcd) -> Vec<SocketAddr> {
     etcd.endpoints().iter().map(|endpoint| endpoint.parse().expect("an address")).collect()
 }
 
-async fn connect(endpoints: &[&str], lookup: Lookup) -> (Reach, Client) {
+async fn connect(endpoints: &[&str], lookup: Lookup) -> (Transport, Client) {
     let endpoints = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
-    let reach = Reach::of(Route::new(endpoints, Options::Fixed(connect_options().into()), lookup).into());
-    let client = reach.client(connect_options()).await.expect("without a user, nothing is sent");
-    (reach, client)
+    let transport = Transport::of(Route::new(endpoints, Options::Fixed(connect_options().into()), lookup).into());
+    let client = transport.client(connect_options()).await.expect("without a user, nothing is sent");
+    (transport, client)
 }
 
 /// Writes until etcd takes it.
@@ -48,8 +48,8 @@ async fn put(client: &Client) {
     }
 }
 
-fn link(reach: &Reach) -> Link {
-    let current = reach.0.current.lock().unwrap().as_ref().expect("a request was sent").outcome.clone();
+fn link(transport: &Transport) -> Link {
+    let current = transport.0.current.lock().unwrap().as_ref().expect("a request was sent").outcome.clone();
     let Some(Ok(current)) = current.now_or_never() else { panic!("no member answered") };
     current.link
 }
@@ -63,14 +63,14 @@ async fn all_addresses_of_a_name_are_tried() {
         let found = found.clone();
         move |_, _| std::future::ready(Ok(found.clone())).boxed()
     });
-    let (reach, client) = connect(&["etcd.example:2379"], lookup).await;
+    let (transport, client) = connect(&["etcd.example:2379"], lookup).await;
     let session = Session::builder(client.clone()).ttl(Duration::from_secs(10)).open().await.unwrap();
     let guard = session.mutex("name").lock().await.unwrap();
-    let frozen = link(&reach).at;
+    let frozen = link(&transport).at;
     etcd.pause(found.iter().position(|at| *at == frozen).unwrap()).unwrap();
     let before = Moment::now();
     put(&client).await;
-    assert_ne!(link(&reach).at, frozen);
+    assert_ne!(link(&transport).at, frozen);
     let begun = Instant::now();
     while session.core().lease().await.unwrap().sent() <= before {
         assert!(begun.elapsed() < LIMIT && guard.is_valid(), "the lease is not renewed elsewhere");
@@ -101,11 +101,11 @@ async fn names_without_an_address_harm_nothing() {
         client.kv_client().put("key", "", None).await.unwrap();
     }
     // One look-up takes one thread, however often it is needed.
-    let (reach, client) = connect(&["hangs:1", "good:1"], lookup).await;
+    let (transport, client) = connect(&["hangs:1", "good:1"], lookup).await;
     let before = hanging.load(SeqCst);
     for _ in 0..5 {
         client.kv_client().put("key", "", None).await.unwrap();
-        link(&reach).health.end();
+        link(&transport).health.end();
     }
     assert_eq!(hanging.load(SeqCst), before + 1);
 }
@@ -122,18 +122,18 @@ async fn earlier_addresses_are_used_with_proof_while_a_name_cannot_be_resolved()
             std::future::ready(answer).boxed()
         }
     });
-    let (reach, client) = connect(&["etcd.example:2379"], lookup).await;
+    let (transport, client) = connect(&["etcd.example:2379"], lookup).await;
     put(&client).await;
-    knows_members(&reach).await;
+    knows_members(&transport).await;
     fails.store(true, SeqCst);
-    link(&reach).health.end();
+    link(&transport).health.end();
     assert!(client.kv_client().get("key", None).await.is_err(), "nothing proves that the store is the same");
     fails.store(false, SeqCst);
     put(&client).await;
     let id = client.lease_client().grant(120, None).await.unwrap().id();
-    reach.remember_lease(LeaseMark { id, key: "none".into(), seen: 1 });
+    transport.remember_lease(LeaseMark { id, key: "none".into(), seen: 1 });
     fails.store(true, SeqCst);
-    link(&reach).health.end();
+    link(&transport).health.end();
     put(&client).await;
 }
 
@@ -160,13 +160,13 @@ fn name_server(etcd: &Etcd, delay: &watch::Sender<Option<Duration>>) -> Lookup {
     })
 }
 
-async fn open(reach: Reach, patience: Option<Duration>) -> crate::Result<Connected> {
-    log_in(reach, "etcd.example".into(), "endpoints", patience, Purpose::Session).await
+async fn open(transport: Transport, patience: Option<Duration>) -> crate::Result<Connected> {
+    log_in(transport, "etcd.example".into(), "endpoints", patience, Purpose::Session).await
 }
 
-fn reach(lookup: Lookup) -> Reach {
+fn transport(lookup: Lookup) -> Transport {
     let options = Options::Fixed(connect_options().into());
-    Reach::of(Route::new(vec!["etcd.example:2379".to_owned()], options, lookup).into())
+    Transport::of(Route::new(vec!["etcd.example:2379".to_owned()], options, lookup).into())
 }
 
 /// The system waits 5 s for a name server that is dead, and then asks the next one.
@@ -175,8 +175,8 @@ async fn a_session_waits_for_its_first_look_up() {
     let etcd = Etcd::start().await.unwrap();
     let delay = watch::Sender::new(Some(Duration::from_millis(5_100)));
     let (connected, impatient) = tokio::join!(
-        open(reach(name_server(&etcd, &delay)), None),
-        open(reach(name_server(&etcd, &delay)), Some(Duration::from_secs(2))),
+        open(transport(name_server(&etcd, &delay)), None),
+        open(transport(name_server(&etcd, &delay)), Some(Duration::from_secs(2))),
     );
     delay.send_replace(None);
     connected.unwrap().client.get("key", None).await.expect("no second look-up is needed");
@@ -211,23 +211,23 @@ async fn a_look_up_that_ends_late_serves_the_next_search() {
 async fn the_key_of_a_lease_that_has_ended_is_a_proof_until_it_is_compacted() {
     let etcd = Etcd::start().await.unwrap();
     let delay = watch::Sender::new(Some(Duration::ZERO));
-    let (reach, mut client) = connect(&["etcd.example:2379"], name_server(&etcd, &delay)).await;
+    let (transport, mut client) = connect(&["etcd.example:2379"], name_server(&etcd, &delay)).await;
     let id = client.lease_grant(120, None).await.unwrap().id();
     let put = client.put("key", "", Some(PutOptions::new().with_lease(id))).await.unwrap();
     let seen = put.header().unwrap().revision();
-    reach.remember_lease(LeaseMark { id, key: "key".into(), seen });
+    transport.remember_lease(LeaseMark { id, key: "key".into(), seen });
     client.lease_revoke(id).await.unwrap();
-    knows_members(&reach).await;
+    knows_members(&transport).await;
     delay.send_replace(None);
-    link(&reach).health.end();
+    link(&transport).health.end();
     client.compact(seen + 1, None).await.expect("the key proves the earlier address");
-    link(&reach).health.end();
+    link(&transport).health.end();
     assert!(client.get("key", None).await.is_err(), "nothing proves that the store is the same");
 }
 
-async fn knows_members(reach: &Reach) {
+async fn knows_members(transport: &Transport) {
     let begun = Instant::now();
-    while reach.0.route.members.told().is_none() {
+    while transport.0.route.members.told().is_none() {
         assert!(begun.elapsed() < LIMIT, "the members are not known");
         sleep(Duration::from_millis(10)).await;
     }

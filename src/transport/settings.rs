@@ -76,7 +76,10 @@ impl Settings {
         match self.valid.get("reading the connect options", Earlier::Usable, read).await? {
             Outcome::New(valid) => Ok(valid),
             Outcome::Earlier(valid) => {
-                tracing::warn!("the connect options cannot be read or are not valid: the last valid ones are used");
+                tracing::warn!(
+                    target: "tenure::reach::settings",
+                    "the connect options cannot be read or are not valid: the last valid ones are used"
+                );
                 Ok(valid)
             }
         }
