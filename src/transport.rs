@@ -17,7 +17,7 @@ mod failover;
 mod first_reply;
 mod given;
 mod health;
-mod latest;
+mod last_good;
 mod link;
 mod login;
 mod members;

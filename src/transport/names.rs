@@ -14,7 +14,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
-use super::latest::{Earlier, Latest, Outcome, too_long};
+use super::last_good::{Earlier, LastGood, Outcome, too_long};
 use crate::sync::lock;
 
 /// Returns all addresses of a host, with the given port.
@@ -25,7 +25,7 @@ pub(super) fn system() -> Lookup {
     Arc::new(|host, port| async move { Ok(lookup_host((host, port)).await?.collect()) }.boxed())
 }
 
-type Addresses = Arc<Latest<Vec<SocketAddr>, io::Error>>;
+type Addresses = Arc<LastGood<Vec<SocketAddr>, io::Error>>;
 
 pub(super) struct Names {
     lookup: Lookup,

@@ -24,7 +24,7 @@ use tonic::transport::Endpoint;
 
 use super::answer::Answer;
 use super::dial::{Dial, Redials};
-use super::latest::{Earlier, Outcome};
+use super::last_good::{Earlier, Outcome};
 use super::link::{Link, blame_port, unreachable};
 use super::members::Told;
 use super::proof::Marks;

@@ -12,7 +12,7 @@ use tonic::body::Body;
 use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 
-use super::latest::{Earlier, Latest, Outcome};
+use super::last_good::{Earlier, LastGood, Outcome};
 use crate::error::{self, explain, explain_tls_options};
 use crate::printable::printable;
 
@@ -35,12 +35,12 @@ pub(super) struct Settings {
     /// Those that were given at first.
     endpoints: Arc<[String]>,
     options: Options,
-    valid: Latest<Arc<Valid>, Error>,
+    valid: LastGood<Arc<Valid>, Error>,
 }
 
 impl Settings {
     pub(super) fn new(endpoints: Arc<[String]>, options: Options) -> Self {
-        Self { endpoints, options, valid: Latest::default() }
+        Self { endpoints, options, valid: LastGood::default() }
     }
 
     /// Returns how to connect to each of the `given` endpoints.

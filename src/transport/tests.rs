@@ -12,7 +12,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::latest::{Earlier, Outcome};
+use super::last_good::{Earlier, Outcome};
 use super::link::Link;
 use super::names::{Lookup, Names};
 use super::route::Route;

@@ -19,7 +19,7 @@ const WITHOUT: Duration = Duration::from_secs(5);
 const FRESH: Duration = Duration::from_secs(10);
 
 /// Runs one attempt at a time, since each one that hangs takes a thread, and keeps the last success.
-pub(super) struct Latest<T, E> {
+pub(super) struct LastGood<T, E> {
     state: Mutex<State<T, E>>,
 }
 
@@ -46,13 +46,13 @@ pub(super) enum Earlier {
     Useless,
 }
 
-impl<T, E> Default for Latest<T, E> {
+impl<T, E> Default for LastGood<T, E> {
     fn default() -> Self {
         Self { state: Mutex::new(State { last: None, attempt: None }) }
     }
 }
 
-impl<T, E> Latest<T, E>
+impl<T, E> LastGood<T, E>
 where
     T: Clone + Send + Sync + 'static,
     E: From<io::Error> + Send + Sync + 'static,
