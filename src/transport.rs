@@ -12,10 +12,10 @@
 pub(crate) mod address;
 mod answer;
 mod dial;
+mod endpoint_list;
 mod exchange;
 mod failover;
 mod first_reply;
-mod given;
 mod health;
 mod last_good;
 mod link;

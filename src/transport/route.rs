@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::given::Given;
+use super::endpoint_list::EndpointList;
 use super::link::Link;
 use super::login::Login;
 use super::members::KnownMembers;
@@ -14,7 +14,7 @@ use super::settings::{Options, Settings};
 
 /// All that a search needs to know.
 pub(super) struct Route {
-    pub(super) given: Given,
+    pub(super) given: EndpointList,
     pub(super) settings: Settings,
     pub(super) members: KnownMembers,
     pub(super) login: Login,
@@ -25,7 +25,7 @@ impl Route {
     pub(super) fn new(endpoints: Vec<String>, options: Options, lookup: Lookup) -> Self {
         let endpoints: Arc<[String]> = endpoints.into();
         Self {
-            given: Given::new(endpoints.clone()),
+            given: EndpointList::new(endpoints.clone()),
             settings: Settings::new(endpoints, options),
             members: KnownMembers::default(),
             login: Login::default(),

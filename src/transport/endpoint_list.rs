@@ -8,22 +8,22 @@ use tonic::transport::{Endpoint, channel::Change};
 
 use crate::sync::lock;
 
-pub(super) struct Given {
+pub(super) struct EndpointList {
     /// For the clients.
     pub(super) sender: mpsc::Sender<Change<Uri, Endpoint>>,
-    state: Mutex<GivenState>,
+    state: Mutex<EndpointListState>,
 }
 
-struct GivenState {
+struct EndpointListState {
     endpoints: Arc<[String]>,
     changes: mpsc::Receiver<Change<Uri, Endpoint>>,
 }
 
-impl Given {
+impl EndpointList {
     pub(super) fn new(endpoints: Arc<[String]>) -> Self {
         // Changes wait here until the next request, so that they need no task.
         let (sender, changes) = mpsc::channel(Semaphore::MAX_PERMITS);
-        Self { sender, state: Mutex::new(GivenState { endpoints, changes }) }
+        Self { sender, state: Mutex::new(EndpointListState { endpoints, changes }) }
     }
 
     /// Returns the present list. It is the same allocation until the list changes.
