@@ -10,7 +10,6 @@
 //! 5. An address that the caller has not given is used only with [`proof`] that it leads to the same store.
 
 pub(crate) mod address;
-mod answer;
 mod dial;
 mod endpoint_list;
 mod exchange;
@@ -28,6 +27,7 @@ mod route;
 mod search;
 mod settings;
 mod socket;
+mod status_class;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 mod trial;

@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::answer::Answer;
 use super::request_kind::RequestKind;
+use super::status_class::StatusClass;
 use super::unanswered::{SILENCE, Unanswered};
 use super::warnings;
 use crate::error::explain;
@@ -52,10 +52,10 @@ impl LinkHealth {
 
     /// Notes the error with which a request has ended.
     pub(super) fn judge(&self, kind: RequestKind, status: &Status) {
-        match Answer::of(status) {
-            Answer::Serves => self.hear(kind),
-            Answer::Unavailable | Answer::Refuses => self.refuse(kind, status),
-            Answer::Foreign | Answer::Broken => {}
+        match StatusClass::of(status) {
+            StatusClass::Serves => self.hear(kind),
+            StatusClass::Unavailable | StatusClass::Refuses => self.refuse(kind, status),
+            StatusClass::Foreign | StatusClass::Broken => {}
         }
     }
 

@@ -14,10 +14,10 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, body::Body};
 use tower::{BoxError, Service as _, ServiceExt as _, service_fn, util::BoxCloneSyncService};
 
-use super::answer::{Answer, translate};
 use super::health::LinkHealth;
 use super::login::TOKEN;
 use super::socket::BatchedSocket;
+use super::status_class::{StatusClass, translate};
 use crate::error::NO_PORT;
 use crate::sync::lock;
 
@@ -136,7 +136,7 @@ pub(super) fn unreachable(error: impl Into<BoxError>) -> Status {
 
 /// Adds the likely reason why no etcd answers at `endpoint`, if that has no port.
 pub(super) fn blame_port(status: Status, endpoint: &Uri) -> Status {
-    if endpoint.port().is_some() || Answer::of(&status) != Answer::Broken {
+    if endpoint.port().is_some() || StatusClass::of(&status) != StatusClass::Broken {
         return status;
     }
     let mut blamed = Status::new(status.code(), format!("{}; {NO_PORT}", status.message()));

@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use super::answer::Answer;
 use super::dial::{Dial, Redials};
 use super::last_good::{Earlier, Outcome};
 use super::link::{Link, blame_port, unreachable};
@@ -31,6 +30,7 @@ use super::proof::Marks;
 use super::request_kind::RequestKind;
 use super::route::Route;
 use super::settings::build_each;
+use super::status_class::StatusClass;
 
 /// A member is asked alone for this long, then the next one as well.
 const STAGGER: Duration = Duration::from_millis(150);
@@ -317,11 +317,11 @@ impl<'a> Search<'a> {
 
     /// The most telling error: that of a member that answers, before that of a connection.
     fn error(self) -> Status {
-        let rank = |status: &Status| match Answer::of(status) {
-            Answer::Unavailable | Answer::Serves => 0,
-            Answer::Broken => 1,
-            Answer::Refuses => 2,
-            Answer::Foreign => 3,
+        let rank = |status: &Status| match StatusClass::of(status) {
+            StatusClass::Unavailable | StatusClass::Serves => 0,
+            StatusClass::Broken => 1,
+            StatusClass::Refuses => 2,
+            StatusClass::Foreign => 3,
         };
         let found = self.errors.into_iter().min_by_key(rank);
         found.unwrap_or_else(|| unreachable("the endpoints have no address"))

@@ -8,9 +8,9 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::answer::Answer;
 use super::link::{Link, status_of, unreachable};
 use super::request_kind::RequestKind;
+use super::status_class::StatusClass;
 use crate::error::{Verdict, verdict};
 
 /// How long a member may take for an answer.
@@ -43,13 +43,13 @@ impl Link {
             let answer = answer.map_err(|_| unreachable("no answer"))?;
             let Err(error) = answer else { break };
             let status = status_of(error);
-            match Answer::of(&status) {
-                Answer::Serves => break,
-                Answer::Unavailable if begun.elapsed() < ELECTION && !self.health.is_over() => {
+            match StatusClass::of(&status) {
+                StatusClass::Serves => break,
+                StatusClass::Unavailable if begun.elapsed() < ELECTION && !self.health.is_over() => {
                     sleep(Duration::from_millis(fastrand::u64(50..150))).await;
                 }
-                Answer::Unavailable | Answer::Refuses | Answer::Foreign => return Err(status),
-                Answer::Broken => return Err(unreachable(status)),
+                StatusClass::Unavailable | StatusClass::Refuses | StatusClass::Foreign => return Err(status),
+                StatusClass::Broken => return Err(unreachable(status)),
             }
         }
         self.health.hear(kind);

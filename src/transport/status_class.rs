@@ -8,7 +8,7 @@ use tonic::{Code, Status, body::Body};
 use crate::error::NO_MEMBER;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum StatusClass {
     /// etcd does what it is asked, or has a reason not to that any member has.
     Serves,
     /// The member cannot serve at the moment: it has no leader, or the request has timed out there.
@@ -21,7 +21,7 @@ pub(super) enum Answer {
     Broken,
 }
 
-impl Answer {
+impl StatusClass {
     pub(super) fn of(status: &Status) -> Self {
         if status.source().is_some() {
             return Self::Broken;
