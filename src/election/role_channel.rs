@@ -1,0 +1,163 @@
+//! Keeps the role of a replica up to date, as a channel.
+
+use std::collections::HashSet;
+use std::future::pending;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tokio_stream::StreamExt as _;
+
+use super::role::Role;
+use super::shared::Shared;
+use super::{Election, Leader, Observation, Observations};
+use crate::backoff;
+use crate::error::Error;
+use crate::name::Name;
+use crate::session::{Core, Health};
+use crate::sync::lock;
+
+/// Users filter by this target.
+const TARGET: &str = "tenure::election::role";
+
+impl Election {
+    /// Returns a channel with the present role of this replica. Use it for readiness probes, and to forward requests to
+    /// the leader.
+    ///
+    /// The role is [`Leading`](Role::Leading) during the terms of a [`run`](Self::run) or [`try_run`](Self::try_run) on
+    /// this handle or a clone. It changes at the deadline of the lease at the latest, even if etcd cannot be reached.
+    /// While the session is not [safe](Health::Safe), the role of a replica that does not lead is
+    /// [`Unknown`](Role::Unknown).
+    ///
+    /// A task of the session's runtime feeds the channel. If that runtime is stuck, the channel keeps its last value. A
+    /// probe on another thread has to ask [`term`](Self::term), which reads the clock.
+    ///
+    /// The first call starts that task, with one watch. The task ends when all receivers are dropped. The channel closes
+    /// when the session ends.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let etcd = tenure::testing::Etcd::start().await?;
+    /// # let session = tenure::Session::open(etcd.client().await?).await?;
+    /// use tenure::Role;
+    /// use tokio_util::sync::CancellationToken;
+    ///
+    /// let election = session.election("scheduler");
+    /// let shutdown = CancellationToken::new();
+    /// let mut role = election.role();
+    /// let work = |term: std::sync::Arc<tenure::Leadership>| async move { term.ending().cancelled().await };
+    /// let running = tokio::spawn(election.run("10.0.0.7:8080", shutdown.clone(), work));
+    /// role.wait_for(|role| matches!(role, Role::Leading(_))).await?;
+    /// shutdown.cancel();
+    /// running.await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn role(&self) -> watch::Receiver<Role> {
+        let mut current = lock(&self.shared.role);
+        if let Some(role) = current.upgrade() {
+            return role.subscribe();
+        }
+        let role = Arc::new(watch::Sender::new(Role::Unknown));
+        let receiver = role.subscribe();
+        *current = Arc::downgrade(&role);
+        let core = self.queue.session().core();
+        let health = self.queue.session().health();
+        let follower = Follower { core: core.clone(), shared: self.shared.clone(), role, health };
+        match self.queue.name() {
+            Ok(name) => core.spawn(follower.follow(name)),
+            Err(error) => tracing::warn!(target: TARGET, %error, "there can be no role in this election"),
+        }
+        receiver
+    }
+}
+
+/// How often a replica asks at least whether it may see the candidates again. Each time, it may need a new token.
+const DENIED: Duration = Duration::from_secs(30);
+
+/// Keeps a role up to date.
+struct Follower {
+    core: Arc<Core>,
+    shared: Arc<Shared>,
+    role: Arc<watch::Sender<Role>>,
+    health: watch::Receiver<Health>,
+}
+
+impl Follower {
+    async fn follow(mut self, name: Arc<Name>) {
+        let mut observations = None;
+        let mut delays = backoff::delays_up_to(DENIED);
+        let mut not_before = Instant::now();
+        let mut term = self.shared.term.subscribe();
+        // What etcd has said last.
+        let mut leader = None::<Option<Leader>>;
+        // etcd shows a key of this session as the leader before its term begins, and after the term has ended. The key
+        // can even outlive a lease that the session has given up.
+        let mut own_leases = HashSet::new();
+        loop {
+            let leading = term.borrow_and_update().upgrade().filter(|term| term.is_valid());
+            let is_safe = self.health.borrow_and_update().is_safe();
+            own_leases.insert(self.core.lease_id());
+            let is_own = |leader: &Leader| own_leases.contains(&leader.lease());
+            let role = match (&leading, &leader) {
+                (Some(term), _) => Role::Leading(term.token()),
+                (None, Some(leader)) if is_safe && !leader.as_ref().is_some_and(is_own) => {
+                    Role::Following(leader.clone())
+                }
+                _ => Role::Unknown,
+            };
+            if *self.role.borrow() != role {
+                self.role.send_replace(role);
+            }
+            let ended = leading.map(|term| term.ended());
+            let ended = pin!(async {
+                match ended {
+                    Some(ended) => ended.await,
+                    None => pending().await,
+                }
+            });
+            tokio::select! {
+                            () = ended => {}
+                            changed = term.changed() => changed.expect("this task shares the sender"),
+                            changed = self.health.changed() => if changed.is_err() { break },
+                            observation = async {
+                                sleep_until(not_before).await;
+                                observations.get_or_insert_with(|| Observations::within(&self.core, name.clone())).next().await
+                            } => match observation {
+                                Some(Ok(observation)) => {
+                                    delays.reset();
+                                    leader = Some(match observation {
+                                        Observation::Leader(now) => Some(now),
+                                        Observation::Vacant => None,
+                                    });
+                                }
+                                Some(Err(Error::Closed)) | None => break,
+                                Some(Err(error)) => {
+                                    tracing::warn!(target: TARGET, %error, "it cannot be seen who leads");
+                                    leader = None;
+            observations = None;
+            not_before = Instant::now() + delays.next();
+                                }
+                            },
+                            () = self.role.closed() => if self.is_unheard() { return },
+                        }
+        }
+        self.role.send_replace(Role::Unknown);
+    }
+
+    /// Whether nobody listens any more. From then on the next one who asks starts another task.
+    fn is_unheard(&self) -> bool {
+        let mut current = lock(&self.shared.role);
+        let unheard = self.role.receiver_count() == 0;
+        if unheard {
+            *current = Weak::new();
+        }
+        unheard
+    }
+}
