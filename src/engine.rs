@@ -51,7 +51,7 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
 ///      [`pass_turn`](Self::pass_turn) before;
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
-///    - time: [`sweep`](Self::sweep), at a fixed interval while the engine [needs it](Self::needs_sweep).
+///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
 /// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is credit for what is
 ///    [unpaid](Self::unpaid).
 /// 3. It does what `settle` returns, in that order.
@@ -64,7 +64,7 @@ pub(crate) struct Engine {
     /// Queues that wait for a turn to send a request.
     stalled: VecDeque<Key>,
     /// Queues for which time matters.
-    unswept: BTreeSet<Key>,
+    awaiting_tick: BTreeSet<Key>,
 }
 
 impl Engine {
@@ -74,7 +74,7 @@ impl Engine {
             queues: BTreeMap::new(),
             changed: Vec::new(),
             stalled: VecDeque::new(),
-            unswept: BTreeSet::new(),
+            awaiting_tick: BTreeSet::new(),
         }
     }
 
@@ -178,8 +178,8 @@ impl Engine {
         self.context.turns
     }
 
-    pub(crate) fn needs_sweep(&self) -> bool {
-        !self.unswept.is_empty()
+    pub(crate) fn needs_tick(&self) -> bool {
+        !self.awaiting_tick.is_empty()
     }
 
     /// Returns what waits for credit. The owner [settles](Self::settle) when the credit covers it.
@@ -188,13 +188,13 @@ impl Engine {
     }
 
     /// Watches the keys that are not young any more, repeats slow reads, and forgets the queues without places.
-    pub(crate) fn sweep(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.context.is_busy = false;
-        for prefix in take(&mut self.unswept) {
+        for prefix in take(&mut self.awaiting_tick) {
             if self.queues[&prefix].is_idle() {
                 self.queues.remove(&prefix);
             }
-            self.report(&prefix, |queue, _| queue.sweep());
+            self.report(&prefix, |queue, _| queue.tick());
         }
     }
 
@@ -239,8 +239,8 @@ impl Engine {
             queue.is_stalled = true;
             self.stalled.push_back(prefix.clone());
         }
-        if queue.needs_sweep() {
-            self.unswept.insert(prefix);
+        if queue.needs_tick() {
+            self.awaiting_tick.insert(prefix);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! 1. A session has at most one living lease. When it is lost, the session gets a new one, and reports the old holds as
 //!    lost.
-//! 2. Its tasks end with it: the renewal, the watch stream, the engine's sweep, and those of requests and own keys.
+//! 2. Its tasks end with it: the renewal, the watch stream, the engine's ticker, and those of requests and own keys.
 //!    `docs/architecture.md` lists them all.
 //! 3. Everything that holds or waits keeps the session alive. When the last handle is dropped, the lease is revoked.
 //!

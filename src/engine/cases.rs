@@ -155,7 +155,7 @@ fn the_end_of_its_own_lease_lets_no_candidate_lead() {
 #[test]
 fn deletions_that_hang_keep_no_other_key_waiting() {
     let mut world = queued(Plan::calm(&[Rule::READ; 3], 1));
-    play(&mut world, &[Release(0, AtOnce), Release(1, AtOnce), Release(2, AtOnce), Sweep(0), Advance(2)]);
+    play(&mut world, &[Release(0, AtOnce), Release(1, AtOnce), Release(2, AtOnce), Tick(0), Advance(2)]);
     assert_eq!(keys(&world), 2);
 }
 
@@ -163,7 +163,7 @@ fn deletions_that_hang_keep_no_other_key_waiting() {
 fn a_read_that_hangs_is_sent_again() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Break(1), Release(0, AtOnce), Advance(0), Advance(0), Mend(1)]);
-    play(&mut world, &[Sweep(1); 6]);
+    play(&mut world, &[Tick(1); 6]);
     play(&mut world, &[Advance(1), Advance(1)]);
     assert!(world.holds(1));
 }
@@ -180,7 +180,7 @@ fn a_hand_off_between_candidates_of_one_session_needs_no_read() {
 #[test]
 fn every_waiter_hears_of_a_deletion_that_no_watch_saw() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
-    play(&mut world, &[Sweep(1); 3]);
+    play(&mut world, &[Tick(1); 3]);
     play(&mut world, &[Break(1), Mend(1), Mend(1), Advance(1), Advance(1), DeleteKey(3)]);
     world.calm_down();
     assert!(world.tasks[3].place.is_none());

@@ -12,9 +12,9 @@ use crate::name::{Key, Name, Revision};
 pub(crate) type PlaceId = u64;
 pub(crate) type RequestId = u64;
 
-/// The interval in which the owner calls [`Engine::sweep`](super::Engine::sweep). The engine has no clock, and counts
-/// sweeps instead.
-pub(crate) const SWEEP: Duration = Duration::from_millis(50);
+/// The interval in which the owner calls [`Engine::tick`](super::Engine::tick). The engine has no clock, and counts
+/// ticks instead.
+pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// The limit of a list that has none.
 pub(crate) const ALL: usize = usize::MAX;

@@ -35,7 +35,7 @@ pub(super) struct Context {
     /// How many more of them may be copies or repeats.
     pub(super) credit: Credit,
     pub(super) unpaid: Unpaid,
-    /// A place has entered since the last sweep.
+    /// A place has entered since the last tick.
     pub(super) is_busy: bool,
     /// etcd allows enough operations in a transaction for a sample, as far as is known.
     pub(super) may_sample: bool,
@@ -181,8 +181,8 @@ struct Waits {
 #[derive(Clone, Copy)]
 struct PendingRead {
     request: RequestId,
-    /// How many sweeps have passed since it was sent.
-    sweeps: u32,
+    /// How many ticks have passed since it was sent.
+    ticks: u32,
 }
 
 /// The keys whose names begin with so many digits of the session's lease, as they were listed for a place.
@@ -192,12 +192,12 @@ struct Part {
     digits: usize,
 }
 
-/// The places whose keys need no watch yet. A place is young until the third sweep after it entered: for 100 to 150 ms.
+/// The places whose keys need no watch yet. A place is young until the third tick after it entered: for 100 to 150 ms.
 #[derive(Default)]
 struct Young {
-    before_first_sweep: Vec<PlaceId>,
-    after_one_sweep: Vec<PlaceId>,
-    after_two_sweeps: Vec<PlaceId>,
+    before_first_tick: Vec<PlaceId>,
+    after_one_tick: Vec<PlaceId>,
+    after_two_ticks: Vec<PlaceId>,
 }
 
 /// The keys that have to be deleted.
@@ -206,7 +206,7 @@ struct Exits {
     plain: VecDeque<Key>,
     /// These need a new fence, too.
     fenced: VecDeque<Key>,
-    /// Requests on their way that only delete. A sweep forgets them, so that those that hang keep nobody waiting.
+    /// Requests on their way that only delete. A tick forgets them, so that those that hang keep nobody waiting.
     batches: Vec<RequestId>,
     /// The size of the last batch that etcd has refused.
     refused: Option<usize>,
@@ -240,14 +240,14 @@ impl Context {
 
 impl Young {
     fn is_empty(&self) -> bool {
-        self.before_first_sweep.is_empty() && self.after_one_sweep.is_empty() && self.after_two_sweeps.is_empty()
+        self.before_first_tick.is_empty() && self.after_one_tick.is_empty() && self.after_two_ticks.is_empty()
     }
 
-    /// Counts a sweep, and returns the places that are not young any more.
-    fn sweep(&mut self) -> Vec<PlaceId> {
-        let old = take(&mut self.after_two_sweeps);
-        self.after_two_sweeps = take(&mut self.after_one_sweep);
-        self.after_one_sweep = take(&mut self.before_first_sweep);
+    /// Counts a tick, and returns the places that are not young any more.
+    fn tick(&mut self) -> Vec<PlaceId> {
+        let old = take(&mut self.after_two_ticks);
+        self.after_two_ticks = take(&mut self.after_one_tick);
+        self.after_one_tick = take(&mut self.before_first_tick);
         old
     }
 }
@@ -313,12 +313,12 @@ impl Queue {
         }
     }
 
-    pub(super) fn needs_sweep(&self) -> bool {
+    pub(super) fn needs_tick(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
         self.is_idle() || has_young || self.has_read_to_copy() || !self.exits.batches.is_empty()
     }
 
-    pub(super) fn sweep(&mut self) {
+    pub(super) fn tick(&mut self) {
         self.age_places();
         self.due.shrink_to_fit();
         self.exits.batches.clear();

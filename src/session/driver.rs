@@ -4,7 +4,7 @@
 //!
 //! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
-//! 3. One task sweeps for all places, and sleeps while there is nothing to sweep.
+//! 3. One task ticks for all places, and sleeps while none needs a tick.
 
 pub(crate) mod claim;
 mod outbox;
@@ -31,7 +31,7 @@ use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::bundle::Bundle;
 use crate::engine::messages::{
-    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, PlaceId, Request, SWEEP, WaitMode, Wish,
+    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK, WaitMode, Wish,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -46,7 +46,7 @@ const SLOW: Duration = Duration::from_millis(200);
 /// What is left to do when the mutex is unlocked.
 #[derive(Default)]
 struct Deferred {
-    wakes_sweeper: bool,
+    wakes_ticker: bool,
     /// The engine of a lease that was found lost before the report.
     ended: Option<RunningEngine>,
     /// A loss that the report has shown.
@@ -133,7 +133,7 @@ impl Core {
         self.report_under(Some(&place.lease), |running| {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
-        // This task runs on the caller's thread, when the caller waits. If the caller blocks, the next sweep comes first.
+        // This task runs on the caller's thread, when the caller waits. If the caller blocks, the next tick comes first.
         let core = self.clone();
         self.spawn(async move {
             core.report(RunningEngine::release_given_up);
@@ -192,7 +192,7 @@ impl Core {
             reported = Some(report(running));
             self.settle(running, &mut deferred);
         }
-        plan_sweep(&mut state, &mut deferred);
+        plan_tick(&mut state, &mut deferred);
         drop(state);
         self.do_deferred(deferred);
         reported
@@ -291,7 +291,7 @@ impl Core {
     }
 
     fn do_deferred(self: &Arc<Self>, deferred: Deferred) {
-        if deferred.wakes_sweeper {
+        if deferred.wakes_ticker {
             self.driver.wake.notify_one();
         }
         if let Some(ended) = deferred.ended {
@@ -350,23 +350,23 @@ impl Watcher for Core {
     }
 }
 
-/// Has the sweeper woken if the engine needs a sweep or credit, and the sweeper does not know that yet.
-fn plan_sweep(state: &mut DriverState, deferred: &mut Deferred) {
-    let needs_sweep = state.running.as_ref().is_some_and(RunningEngine::needs_sweep);
-    if needs_sweep && !state.is_sweeping {
-        state.is_sweeping = true;
-        deferred.wakes_sweeper = true;
+/// Has the ticker woken if the engine needs a tick or credit, and the ticker does not know that yet.
+fn plan_tick(state: &mut DriverState, deferred: &mut Deferred) {
+    let needs_tick = state.running.as_ref().is_some_and(RunningEngine::needs_tick);
+    if needs_tick && !state.is_ticking {
+        state.is_ticking = true;
+        deferred.wakes_ticker = true;
     }
     let unpaid = state.running.as_ref().and_then(|running| running.engine.unpaid());
     if unpaid != state.unpaid {
         state.unpaid = unpaid;
-        deferred.wakes_sweeper = true;
+        deferred.wakes_ticker = true;
     }
 }
 
-/// The sweeper: it sweeps and waits for credit, until the session closes.
+/// The ticker: it ticks and waits for credit, until the session closes.
 pub(super) async fn run(core: Arc<Core>) {
-    let mut timer = pin!(sleep(SWEEP));
+    let mut timer = pin!(sleep(TICK));
     let mut is_set = false;
     loop {
         let unpaid = core.driver_state().unpaid;
@@ -378,13 +378,13 @@ pub(super) async fn run(core: Arc<Core>) {
             () = core.driver.wake.notified() => {}
             () = &mut timer, if is_set => {
                 is_set = false;
-                core.driver_state().is_sweeping = false;
-                core.report(RunningEngine::sweep);
+                core.driver_state().is_ticking = false;
+                core.report(RunningEngine::tick);
             }
         }
-        if core.driver_state().is_sweeping && !is_set {
+        if core.driver_state().is_ticking && !is_set {
             is_set = true;
-            timer.as_mut().reset(Instant::now() + SWEEP);
+            timer.as_mut().reset(Instant::now() + TICK);
         }
     }
 }

@@ -77,7 +77,7 @@ fn other_names_are_served_while_a_task_blocks_after_its_call() {
         let mut ticket = stage.within(SECOND, "another name is queued", session.mutex(&name).enqueue()).await.unwrap();
         held.unlock().await.unwrap();
         let guard = stage.within(SECOND, "another name is granted", ticket.granted()).await.unwrap();
-        // Only a sweep opens the watch of a key that has not waited.
+        // Only a tick opens the watch of a key that has not waited.
         let free = session.mutex(format!("{name}-free")).lock().await.unwrap();
         stage.client.clone().delete(free.key(), None).await.unwrap();
         stage.within(SECOND, "a loss is noticed", free.lost()).await;

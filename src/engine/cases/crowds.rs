@@ -53,7 +53,7 @@ fn a_probe_that_is_refused_is_split() {
 #[test]
 fn copies_and_repeats_wait_for_credit() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
-    play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Sweep(0)]);
+    play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Tick(0)]);
     assert_eq!(sent(&world).len(), 1);
     play(&mut world, &[Earn(0)]);
     assert_eq!(sent(&world).len(), 3);
@@ -63,9 +63,9 @@ fn copies_and_repeats_wait_for_credit() {
 fn a_read_is_neither_copied_nor_repeated_without_credit() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Break(1), Mend(1), Spend(1)]);
-    play(&mut world, &[Sweep(1); 50]);
+    play(&mut world, &[Tick(1); 50]);
     assert_eq!(sent(&world).len(), 1);
-    play(&mut world, &[Fail(0, Failure::Unknown), Sweep(1)]);
+    play(&mut world, &[Fail(0, Failure::Unknown), Tick(1)]);
     assert_eq!(sent(&world).len(), 0);
     play(&mut world, &[Earn(1)]);
     assert_eq!(sent(&world).len(), 1);
@@ -156,7 +156,7 @@ fn only_a_session_that_was_idle_takes_a_sample() {
     assert!(takes_sample(&world));
     play(&mut world, &[Advance(0), Advance(0), Acquire(2, Wait)]);
     assert!(!takes_sample(&world));
-    play(&mut world, &[Advance(0), Advance(0), Sweep(0), Acquire(1, Wait)]);
+    play(&mut world, &[Advance(0), Advance(0), Tick(0), Acquire(1, Wait)]);
     assert!(takes_sample(&world));
 }
 

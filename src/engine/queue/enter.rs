@@ -153,7 +153,7 @@ impl Queue {
             return self.end(context, id, End::KeyGone);
         }
         context.tell(id, PlaceEvent::Entered { created, ahead: ahead.filter(|_| tries.is_none()) });
-        self.waits.young.before_first_sweep.push(id);
+        self.waits.young.before_first_tick.push(id);
         context.is_busy = true;
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, &listing.keys, created);
         if listing.as_ref().is_some_and(shows_room) {

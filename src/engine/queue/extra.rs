@@ -9,8 +9,8 @@ use super::{Context, PendingRead, Queue, Sent};
 use crate::engine::credit::Extra;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 
-/// A read without an answer is sent again after so many [sweeps](crate::engine::messages::SWEEP): after 0.3, 0.6, 1.2 and 2.4 s.
-const SWEEPS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
+/// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK): after 0.3, 0.6, 1.2 and 2.4 s.
+const TICKS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
 
 impl Queue {
     pub(in crate::engine) fn hurry(&mut self, context: &mut Context, id: PlaceId) {
@@ -33,15 +33,15 @@ impl Queue {
 
     /// Returns whether the read for the waiters will need another copy. Its time stands still while one waits for credit.
     pub(super) fn has_read_to_copy(&self) -> bool {
-        let has_copies_left = |read: PendingRead| SWEEPS_UNTIL_COPY.iter().any(|sweeps| read.sweeps < *sweeps);
+        let has_copies_left = |read: PendingRead| TICKS_UNTIL_COPY.iter().any(|ticks| read.ticks < *ticks);
         self.waits.read.is_some_and(|read| has_copies_left(read) && !self.overdue.contains(&read.request))
     }
 
-    /// Counts a sweep. All waiters depend on their read, and the member that was asked may hang.
+    /// Counts a tick. All waiters depend on their read, and the member that was asked may hang.
     pub(super) fn age_read(&mut self) {
         let Some(read) = &mut self.waits.read else { return };
-        read.sweeps += 1;
-        if SWEEPS_UNTIL_COPY.contains(&read.sweeps) {
+        read.ticks += 1;
+        if TICKS_UNTIL_COPY.contains(&read.ticks) {
             self.overdue.insert(read.request);
         }
     }

@@ -251,7 +251,7 @@ impl Queue {
         let is_paid = self.pay_repeat(context, id);
         if is_paid {
             let request = self.send(context, id, op);
-            self.waits.read = Some(PendingRead { request, sweeps: 0 });
+            self.waits.read = Some(PendingRead { request, ticks: 0 });
         }
     }
 
@@ -287,7 +287,7 @@ impl Queue {
     // The session's own keys.
 
     pub(super) fn age_places(&mut self) {
-        for id in self.waits.young.sweep() {
+        for id in self.waits.young.tick() {
             if let Some(Place { stage: Stage::Waits(_) | Stage::Holds, key, rule, .. }) =
                 self.places.get(&id).map(Box::as_ref)
             {

@@ -27,7 +27,7 @@ pub(in crate::engine) enum Event {
     Delay(usize),
 
     // By the number of a session.
-    Sweep(usize),
+    Tick(usize),
     /// Some of its requests reach etcd in one transaction, which may be refused.
     Share(usize, Option<Failure>),
     /// Other requests use up its budget.
@@ -76,7 +76,7 @@ impl World {
                 self.of_place(t, event)?
             }
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
-            Event::Sweep(s) => self.report(s, Engine::sweep),
+            Event::Tick(s) => self.report(s, Engine::tick),
             Event::Share(s, refusal) => self.share(s, refusal)?,
             Event::Spend(s) => self.sessions[s].credit = Credit::default(),
             Event::Earn(s) => self.earn(s),

@@ -39,7 +39,7 @@ impl World {
         let mut advances = 0;
         for _ in 0..MAX_STEPS {
             self.pending(&mut events, &mut Rng::with_seed(0));
-            let Some(event) = events.drain(..).find(|event| !matches!(event, Event::Sweep(_))) else {
+            let Some(event) = events.drain(..).find(|event| !matches!(event, Event::Tick(_))) else {
                 return advances / 2;
             };
             advances += usize::from(matches!(event, Event::Advance(_)));
@@ -127,8 +127,8 @@ impl World {
             if !session.credit.covers(Extra::Copy) || !session.credit.covers(Extra::Repeat) {
                 events.push(Event::Earn(s));
             }
-            if session.engine.as_ref().is_some_and(Engine::needs_sweep) {
-                events.push(Event::Sweep(s));
+            if session.engine.as_ref().is_some_and(Engine::needs_tick) {
+                events.push(Event::Tick(s));
             }
         }
     }

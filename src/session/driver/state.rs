@@ -17,7 +17,7 @@ use crate::name::Key;
 use crate::session::direct::handover::Question;
 use crate::session::lease::Lease;
 
-/// The mutex of the engine, the way to wake the task that sweeps, and the requests that are about to be sent.
+/// The mutex of the engine, the way to wake the task that ticks, and the requests that are about to be sent.
 #[derive(Default)]
 pub(crate) struct DriverShared {
     pub(crate) state: Mutex<DriverState>,
@@ -45,8 +45,8 @@ impl Default for Outbox {
 pub(crate) struct DriverState {
     /// From the first place under a lease until the end of that lease.
     pub(crate) running: Option<RunningEngine>,
-    /// The task will sweep without being woken.
-    pub(crate) is_sweeping: bool,
+    /// The task will tick without being woken.
+    pub(crate) is_ticking: bool,
     /// The task waits for credit for this.
     pub(crate) unpaid: Option<Extra>,
     /// The keys that were left when the session was closed, and when they expire.
@@ -68,13 +68,13 @@ impl RunningEngine {
         Self { lease, engine, views: HashMap::new(), questions: HashMap::new(), given_up: HashMap::new() }
     }
 
-    pub(super) fn needs_sweep(&self) -> bool {
-        self.engine.needs_sweep() || !self.given_up.is_empty()
+    pub(super) fn needs_tick(&self) -> bool {
+        self.engine.needs_tick() || !self.given_up.is_empty()
     }
 
-    pub(super) fn sweep(&mut self) {
+    pub(super) fn tick(&mut self) {
         self.release_given_up();
-        self.engine.sweep();
+        self.engine.tick();
     }
 
     /// Releases the places that nobody has taken over.
