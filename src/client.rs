@@ -9,15 +9,15 @@
 //! | [`requests`] | How long may a call take, and when is it repeated? |
 //! | [`budget`] | How many copies and repeats may be sent while etcd is slow? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
-//! | [`batch`] | How are many keys read at once? |
+//! | [`chunks`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
 //! | [`denial`] | Which keys has a request asked for that etcd has denied? |
 //! | [`data_below`] | Does the list of a queue carry much data that is none of its keys? |
 //! | [`linger`] | What becomes of a read whose caller gives up? |
 //! | [`history`] | What proves that etcd's history was rewound? |
 
-mod batch;
 pub(crate) mod budget;
+mod chunks;
 pub(crate) mod connect;
 pub(crate) mod data_below;
 mod denial;

@@ -101,7 +101,7 @@ fn a_key_is_deleted_while_there_is_no_space_for_the_fence() {
 
 /// etcd's `--max-txn-ops` may be lower than usual.
 #[test]
-fn a_batch_that_is_refused_is_split() {
+fn a_chunk_that_is_refused_is_split() {
     let mut world = queued(Plan::calm(&[Rule::READ; 10], 1));
     for t in 0..10 {
         play(&mut world, &[Release(t, AfterDeletion)]);

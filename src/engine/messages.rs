@@ -48,13 +48,13 @@ pub(crate) struct Limits {
     /// A sample says that a queue is long if it finds a key in so many [quarters](Name::quarters).
     pub(crate) quarters: usize,
     /// How many keys a request deletes or probes. etcd allows 128 operations.
-    pub(crate) batch: usize,
+    pub(crate) chunk: usize,
     /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
     pub(crate) turns: usize,
 }
 
 impl Limits {
-    pub(crate) const USUAL: Self = Self { list: 48, long: 256, quarters: 4, batch: 100, turns: 64 };
+    pub(crate) const USUAL: Self = Self { list: 48, long: 256, quarters: 4, chunk: 100, turns: 64 };
 }
 
 /// What a caller asks for.

@@ -207,8 +207,8 @@ struct Exits {
     /// These need a new fence, too.
     fenced: VecDeque<Key>,
     /// Requests on their way that only delete. A tick forgets them, so that those that hang keep nobody waiting.
-    batches: Vec<RequestId>,
-    /// The size of the last batch that etcd has refused.
+    chunks: Vec<RequestId>,
+    /// The size of the last chunk that etcd has refused.
     refused: Option<usize>,
 }
 
@@ -315,13 +315,13 @@ impl Queue {
 
     pub(super) fn needs_tick(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
-        self.is_idle() || has_young || self.has_read_to_copy() || !self.exits.batches.is_empty()
+        self.is_idle() || has_young || self.has_read_to_copy() || !self.exits.chunks.is_empty()
     }
 
     pub(super) fn tick(&mut self) {
         self.age_places();
         self.due.shrink_to_fit();
-        self.exits.batches.clear();
+        self.exits.chunks.clear();
         self.age_read();
     }
 

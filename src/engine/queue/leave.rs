@@ -16,7 +16,7 @@ use crate::engine::messages::{
 use crate::error::Loss;
 
 /// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
-const BATCHES: usize = 2;
+const CHUNKS: usize = 2;
 
 impl Queue {
     pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_over: HandOver) {
@@ -49,16 +49,16 @@ impl Queue {
     }
 
     /// Returns how many keys fit into a transaction. etcd may allow fewer operations than usual.
-    pub(super) fn batch_size(&self, context: &Context) -> usize {
-        self.exits.refused.map_or(context.config.limits.batch, |refused| (refused / 2).max(1))
+    pub(super) fn chunk_size(&self, context: &Context) -> usize {
+        self.exits.refused.map_or(context.config.limits.chunk, |refused| (refused / 2).max(1))
     }
 
     pub(super) fn send_deletions(&mut self, context: &mut Context) {
-        let size = self.batch_size(context);
+        let size = self.chunk_size(context);
         loop {
             let (keys, fence) = if !self.exits.fenced.is_empty() {
                 (&mut self.exits.fenced, true)
-            } else if !self.exits.plain.is_empty() && self.exits.batches.len() < BATCHES {
+            } else if !self.exits.plain.is_empty() && self.exits.chunks.len() < CHUNKS {
                 (&mut self.exits.plain, false)
             } else {
                 return;
@@ -66,14 +66,14 @@ impl Queue {
             let keys: Vec<_> = keys.drain(..size.min(keys.len())).collect();
             let request = self.send(context, self.owners[&keys[0]], Op::Leave { keys, fence });
             if !fence {
-                self.exits.batches.push(request);
+                self.exits.chunks.push(request);
             }
         }
     }
 
     pub(super) fn deletion_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
-        self.exits.batches.retain(|batch| *batch != request.id);
+        self.exits.chunks.retain(|chunk| *chunk != request.id);
         let Reply::Written { at, existed } = reply else { return self.delete_again(request, &reply) };
         if fence && fence_proves_rewind(request.fence, at) {
             return context.outputs.push(Output::EndLease(Loss::Rewound));

@@ -70,7 +70,7 @@ impl Queue {
     /// Reads or watches whatever the first place still has to know before it can hold.
     fn keep_waiting(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId), outlook: Outlook) {
         let rule = self.places[&id].rule;
-        let is_deleting = !self.exits.batches.is_empty();
+        let is_deleting = !self.exits.chunks.is_empty();
         match outlook {
             // There is room, but its own key may be gone. If a deletion is on its way, nothing is sent: that reply will
             // show that the lease lives.

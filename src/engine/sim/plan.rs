@@ -115,7 +115,7 @@ impl Plan {
             limits: if rng.bool() {
                 Limits::USUAL
             } else {
-                Limits { list: 2, quarters: 1, batch: 2, turns: rng.usize(1..4), ..Limits::USUAL }
+                Limits { list: 2, quarters: 1, chunk: 2, turns: rng.usize(1..4), ..Limits::USUAL }
             },
             is_direct: rng.u8(..3) == 0,
             hides_leases: rng.bool(),
@@ -124,7 +124,7 @@ impl Plan {
         };
         if plan.limits.list < Limits::USUAL.list && rng.bool() {
             plan.limits.long = [0, 2][rng.usize(..2)];
-            plan.limits.batch = rng.usize(2..6);
+            plan.limits.chunk = rng.usize(2..6);
         }
         plan
     }

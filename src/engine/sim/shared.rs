@@ -16,7 +16,7 @@ impl World {
     /// etcd performs the first bundle that these requests make up, or refuses it because of one of them.
     pub(super) fn share(&mut self, s: usize, refusal: Option<Failure>) -> Option<()> {
         let requests = self.unperformed(s).map(|packet| packet.request.clone()).collect();
-        let bundles = Bundle::pack(requests, self.plan.limits.batch + 2);
+        let bundles = Bundle::pack(requests, self.plan.limits.chunk + 2);
         let bundle = bundles.into_iter().find(|bundle| bundle.requests().len() > 1)?;
         let lacks_space = self.is_full && !bundle.deletes();
         let reply = match refusal.or(lacks_space.then_some(Failure::Full)) {

@@ -37,7 +37,7 @@ pub(crate) struct Outbox {
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self { collected: Mutex::default(), calls: AtomicUsize::new(0), limit: Limits::USUAL.batch.into() }
+        Self { collected: Mutex::default(), calls: AtomicUsize::new(0), limit: Limits::USUAL.chunk.into() }
     }
 }
 

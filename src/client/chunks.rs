@@ -6,7 +6,7 @@ use super::requests::Requests;
 use crate::error::{Error, Result, code};
 
 /// How many keys the first request reads. By default, etcd allows 128 operations.
-const BATCH: usize = 100;
+const CHUNK: usize = 100;
 
 impl Requests {
     /// Returns what each of the keys holds, or `None` if it does not exist. The keys may be read at different revisions.
@@ -16,15 +16,15 @@ impl Requests {
         options: &GetOptions,
     ) -> Result<Vec<Option<KeyValue>>> {
         let mut found = Vec::with_capacity(keys.len());
-        let mut size = BATCH;
+        let mut size = CHUNK;
         while !keys.is_empty() {
-            let (batch, rest) = keys.split_at(size.min(keys.len()));
-            match self.get_together(batch, options).await {
+            let (chunk, rest) = keys.split_at(size.min(keys.len()));
+            match self.get_together(chunk, options).await {
                 Ok(more) => {
                     found.extend(more);
                     keys = rest;
                 }
-                Err(error) if error.has_too_many_operations() && batch.len() > 1 => size = batch.len() / 2,
+                Err(error) if error.has_too_many_operations() && chunk.len() > 1 => size = chunk.len() / 2,
                 Err(error) => return Err(error),
             }
         }
