@@ -16,9 +16,9 @@
 //! | `queue/leave.rs` | How is a key deleted for good? |
 //! | `queue/extra.rs`, [`credit`] | When is a request copied or repeated? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
-//! | [`bundle`] | Which requests share a transaction? |
+//! | [`batch`] | Which requests share a transaction? |
 
-pub(crate) mod bundle;
+pub(crate) mod batch;
 #[cfg(all(test, feature = "fake"))]
 mod cases;
 pub(crate) mod credit;

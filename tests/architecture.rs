@@ -280,7 +280,7 @@ fn decisions_are_made_without_io() {
     let mut impure = Vec::new();
     for (module, paths) in library.paths.iter().filter(|(module, _)| is_pure(module)) {
         // The encoding uses the client's messages, and no client.
-        let is_encoding = ["engine::wire", "engine::bundle"].contains(&module.as_str());
+        let is_encoding = ["engine::wire", "engine::batch"].contains(&module.as_str());
         let is_message = |path: &str| is_encoding && path.starts_with("etcd_client") && !path.ends_with("Client");
         let is_impure = |path: &str| IMPURE.iter().any(|impure| path.starts_with(impure)) && !is_message(path);
         for (path, line) in paths.iter().filter(|(path, _)| is_impure(path)) {

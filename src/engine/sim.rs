@@ -1,5 +1,5 @@
 //! The engines of several sessions against the model of etcd, under a random scheduler that delays, reorders and loses
-//! whatever it can. Requests and replies pass through the real encoding, alone or in bundles, and watches through the session's real registry.
+//! whatever it can. Requests and replies pass through the real encoding, alone or in batches, and watches through the session's real registry.
 //!
 //! # Promises
 //!

@@ -29,7 +29,7 @@ use super::lease::Lease;
 use super::watch::{Scope, Watcher};
 use crate::clock::Deadline;
 use crate::engine::Engine;
-use crate::engine::bundle::Bundle;
+use crate::engine::batch::Batch;
 use crate::engine::messages::{
     End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK, WaitMode, Wish,
 };
@@ -73,8 +73,8 @@ impl Core {
         });
         let places = places.unwrap_or_default();
         let is_theirs = |request: &mut Arc<Request>| places.iter().any(|place| place.id == request.place);
-        for bundle in Bundle::pack(deferred.requests.extract_if(.., is_theirs).collect(), usize::MAX) {
-            self.launch(bundle);
+        for batch in Batch::pack(deferred.requests.extract_if(.., is_theirs).collect(), usize::MAX) {
+            self.launch(batch);
         }
         self.do_deferred(deferred);
         places

@@ -92,7 +92,7 @@ fn three_names_are_locked_in_one_revision_and_released_in_the_next() {
     assert_eq!(world.etcd.store.revision, before + 2);
 }
 
-/// With the condition on the newer fence, the bundle would let a late request create its key.
+/// With the condition on the newer fence, the batch would let a late request create its key.
 #[test]
 fn requests_with_different_fences_share_no_transaction() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
@@ -128,7 +128,7 @@ fn a_list_of_the_past_from_another_history_grants_nothing() {
     }
 }
 
-/// The request under the former lease would fail the bundle, and so end the new lease.
+/// The request under the former lease would fail the batch, and so end the new lease.
 #[test]
 fn requests_under_different_leases_share_no_transaction() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_client::proto::{PbLeaseGrantRequest, PbTxnOpRequest};
 use etcd_client::{DeleteResponse, GetResponse, TxnOp, TxnResponse};
 
-use crate::engine::bundle::{Bundle, BundleReply};
+use crate::engine::batch::{Batch, BatchReply};
 use crate::engine::messages::{Failure, Reply, Request};
 use crate::engine::wire::{Call, Response};
 use crate::name::Revision;
@@ -14,14 +14,14 @@ use crate::testing::fake::model::Model;
 use crate::testing::fake::store::KeyRange;
 
 pub(super) fn perform(etcd: &mut Model, request: &Arc<Request>) -> Reply {
-    match perform_bundle(etcd, &Bundle::of(request.clone())) {
-        BundleReply::Each(mut replies) => replies.remove(0),
-        BundleReply::Split => panic!("a single request is split"),
+    match perform_batch(etcd, &Batch::of(request.clone())) {
+        BatchReply::Each(mut replies) => replies.remove(0),
+        BatchReply::Split => panic!("a single request is split"),
     }
 }
 
-pub(super) fn perform_bundle(etcd: &mut Model, bundle: &Bundle) -> BundleReply {
-    let op = match bundle.encode() {
+pub(super) fn perform_batch(etcd: &mut Model, batch: &Batch) -> BatchReply {
+    let op = match batch.encode() {
         Call::Get(key, options) => TxnOp::get(key, Some(options)),
         Call::Delete(key) => TxnOp::delete(key, None),
         Call::Txn(txn) => TxnOp::txn(txn),
@@ -33,10 +33,10 @@ pub(super) fn perform_bundle(etcd: &mut Model, bundle: &Bundle) -> BundleReply {
         PbTxnOpRequest::RequestPut(_) => unreachable!("no call is a put"),
     };
     match response {
-        Ok(response) => bundle.decode(&response).expect("the response is complete"),
-        Err(status) if status.message().contains("lease not found") => bundle.fail(Failure::NoLease),
-        Err(status) if status.message().contains("required revision") => bundle.fail(Failure::Again),
-        Err(status) => panic!("etcd refuses {bundle:?}: {status}"),
+        Ok(response) => batch.decode(&response).expect("the response is complete"),
+        Err(status) if status.message().contains("lease not found") => batch.fail(Failure::NoLease),
+        Err(status) if status.message().contains("required revision") => batch.fail(Failure::Again),
+        Err(status) => panic!("etcd refuses {batch:?}: {status}"),
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Tally {
     by_receipt: u64,
     /// Grants to places that have found older keys in a part of the queue.
     after_part: u64,
-    pub(super) bundles: u64,
+    pub(super) batches: u64,
     not_free: u64,
     key_gone: u64,
     pub(super) rewinds: u64,
@@ -47,7 +47,7 @@ impl std::ops::AddAssign for Tally {
         self.void += other.void;
         self.by_receipt += other.by_receipt;
         self.after_part += other.after_part;
-        self.bundles += other.bundles;
+        self.batches += other.batches;
         self.not_free += other.not_free;
         self.key_gone += other.key_gone;
         self.rewinds += other.rewinds;

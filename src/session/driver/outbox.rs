@@ -7,7 +7,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::engine::bundle::Bundle;
+use crate::engine::batch::Batch;
 use crate::engine::messages::Request;
 use crate::session::core::Core;
 use crate::sync::lock;
@@ -16,9 +16,9 @@ use crate::workers::share_woken_task;
 impl Core {
     pub(super) fn post(self: &Arc<Self>, request: Arc<Request>) {
         let outbox = &self.driver.outbox;
-        // Tries in one bundle would hold all or none.
+        // Tries in one batch would hold all or none.
         if request.operations().is_none() || request.is_try() || outbox.calls.load(Relaxed) == 0 {
-            return self.launch(Bundle::of(request));
+            return self.launch(Batch::of(request));
         }
         let mut collected = lock(&outbox.collected);
         collected.push(request);
@@ -34,8 +34,8 @@ impl Core {
     async fn send_collected(self: Arc<Self>) {
         let outbox = &self.driver.outbox;
         let requests = take(&mut *lock(&outbox.collected));
-        for bundle in Bundle::pack(requests, outbox.limit.load(Relaxed)) {
-            self.launch(bundle);
+        for batch in Batch::pack(requests, outbox.limit.load(Relaxed)) {
+            self.launch(batch);
         }
     }
 }

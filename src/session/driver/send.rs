@@ -14,83 +14,83 @@ use super::state::RunningEngine;
 use super::view::PlaceView;
 use crate::backoff;
 use crate::client::data_below;
-use crate::engine::bundle::{Bundle, BundleReply};
+use crate::engine::batch::{Batch, BatchReply};
 use crate::engine::messages::{Failure, Op, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
 use crate::session::core::Core;
 
 impl Core {
-    pub(super) fn launch(self: &Arc<Self>, bundle: Bundle) {
+    pub(super) fn launch(self: &Arc<Self>, batch: Batch) {
         self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
         self.spawn(async move {
-            let outcome = core.call_in_own_task(core.send(&bundle)).await;
+            let outcome = core.call_in_own_task(core.send(&batch)).await;
             core.driver.outbox.calls.fetch_sub(1, Relaxed);
             let error = match outcome {
                 // After a rewind, no reply counts while the watch stream of the former history may still report.
-                Ok(reply) if core.watches_this_history() => return core.deliver(&bundle, reply),
+                Ok(reply) if core.watches_this_history() => return core.deliver(&batch, reply),
                 // Such a reply is as good as none.
                 Ok(_) => CallError::TimedOut,
                 Err(error) => error,
             };
             // Boxed, because the task of every call would carry this future.
-            let judging = Box::pin(core.judge(&bundle, error));
+            let judging = Box::pin(core.judge(&batch, error));
             if let Some(reply) = core.closing.run_until_cancelled(judging).await {
-                core.deliver(&bundle, reply);
+                core.deliver(&batch, reply);
             }
         });
     }
 
-    async fn send(&self, bundle: &Bundle) -> Result<BundleReply, etcd_client::Error> {
+    async fn send(&self, batch: &Batch) -> Result<BatchReply, etcd_client::Error> {
         let mut kv = self.kv.clone();
-        let response = match bundle.encode() {
+        let response = match batch.encode() {
             Call::Get(key, options) => Response::Get(kv.get(key, Some(options)).await?),
             Call::Delete(key) => Response::Delete(kv.delete(key, None).await?),
             Call::Txn(txn) => Response::Txn(kv.txn(txn).await?),
         };
-        let names: Vec<_> = bundle.requests().iter().map(|request| &*request.name).collect();
+        let names: Vec<_> = batch.requests().iter().map(|request| &*request.name).collect();
         match &response {
             Response::Get(list) => data_below::check_list(&names, list),
             Response::Txn(reply) => data_below::check_txn(&names, reply),
             Response::Delete(_) => {}
         }
-        bundle.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
+        batch.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
     }
 
-    fn deliver(self: &Arc<Self>, bundle: &Bundle, reply: BundleReply) {
+    fn deliver(self: &Arc<Self>, batch: &Batch, reply: BatchReply) {
         match reply {
-            BundleReply::Each(replies) => {
+            BatchReply::Each(replies) => {
                 self.report(|running| {
-                    for (request, reply) in bundle.requests().iter().zip(replies) {
+                    for (request, reply) in batch.requests().iter().zip(replies) {
                         running.engine.replied(request, reply);
                     }
                 });
             }
-            BundleReply::Split => {
-                for request in bundle.requests() {
-                    self.launch(Bundle::of(request.clone()));
+            BatchReply::Split => {
+                for request in batch.requests() {
+                    self.launch(Batch::of(request.clone()));
                 }
             }
         }
     }
 
     /// Returns what an error means, when it is time for the next request.
-    async fn judge(self: &Arc<Self>, bundle: &Bundle, error: CallError) -> BundleReply {
-        let first = &bundle.requests()[0];
+    async fn judge(self: &Arc<Self>, batch: &Batch, error: CallError) -> BatchReply {
+        let first = &batch.requests()[0];
         let meaning = error.verdict();
         tracing::debug!(name = first.name.as_str(), ?error, ?meaning, "a request failed");
         // etcd may say "no space" after it has deleted the keys. The next deletion then finds none.
-        if error.may_come_late() || meaning == Verdict::Exhausted && bundle.deletes() {
+        if error.may_come_late() || meaning == Verdict::Exhausted && batch.deletes() {
             self.report(|running| {
-                for request in bundle.requests() {
+                for request in batch.requests() {
                     running.engine.doubt(request);
                 }
             });
         }
         let error = self.failed(error);
         let (failure, error) = match meaning {
-            Verdict::NoLease => return bundle.fail(Failure::NoLease),
+            Verdict::NoLease => return batch.fail(Failure::NoLease),
             Verdict::Again => (Failure::Again, error),
             Verdict::Unknown => (Failure::Unknown, error),
             Verdict::Exhausted => (Failure::Full, error),
@@ -100,22 +100,22 @@ impl Core {
                 Err(refusal) => (Failure::Never, refusal),
             },
         };
-        let reply = bundle.fail(failure);
-        if matches!(reply, BundleReply::Split) {
+        let reply = batch.fail(failure);
+        if matches!(reply, BatchReply::Split) {
             if error.has_too_many_operations() {
-                self.driver.outbox.limit.fetch_min(bundle.operations() / 2, Relaxed);
+                self.driver.outbox.limit.fetch_min(batch.operations() / 2, Relaxed);
             }
             return reply;
         }
-        if error.has_too_many_operations() && bundle.has_sample() {
+        if error.has_too_many_operations() && batch.has_sample() {
             self.report(|running| running.engine.stop_sampling());
-            return bundle.fail(Failure::Again);
+            return batch.fail(Failure::Again);
         }
-        for request in &bundle.requests()[1..] {
+        for request in &batch.requests()[1..] {
             self.pass_on(request, failure, error.again());
         }
         self.pass_on(first, failure, error);
-        if failure != Failure::Never || bundle.deletes() {
+        if failure != Failure::Never || batch.deletes() {
             sleep(backoff::delay(first.failures)).await;
         }
         reply

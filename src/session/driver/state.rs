@@ -31,7 +31,7 @@ pub(crate) struct Outbox {
     pub(super) collected: Mutex<Vec<Arc<Request>>>,
     /// How many calls are on their way.
     pub(super) calls: AtomicUsize,
-    /// The most operations in a bundle. It is halved whenever etcd allows fewer.
+    /// The most operations in a batch. It is halved whenever etcd allows fewer.
     pub(super) limit: AtomicUsize,
 }
 

@@ -1,11 +1,11 @@
 //! Lets the requests of several queues share one transaction. That costs etcd a fraction of the single requests.
 //!
-//! 1. A bundle creates keys, or it deletes keys. So a deletion depends on no condition.
+//! 1. A batch creates keys, or it deletes keys. So a deletion depends on no condition.
 //! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no order.
 //! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone. The
-//!    same happens if etcd refuses the bundle. So no request fails because of another.
-//! 4. The condition of a try is false whenever its name is taken. So tries share a bundle only with tries, which want all
-//!    their names or none. Such a bundle is never split.
+//!    same happens if etcd refuses the batch. So no request fails because of another.
+//! 4. The condition of a try is false whenever its name is taken. So tries share a batch only with tries, which want all
+//!    their names or none. Such a batch is never split.
 //! 5. No write is in a nested transaction. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
 
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use super::wire::{Branch, Call, Response};
 
 /// Requests that go to etcd in one call. A single request is sent as it is.
 #[derive(Debug)]
-pub(crate) struct Bundle {
+pub(crate) struct Batch {
     requests: Vec<Arc<Request>>,
 }
 
-/// What etcd has done with a bundle.
+/// What etcd has done with a batch.
 #[derive(Debug)]
-pub(crate) enum BundleReply {
+pub(crate) enum BatchReply {
     /// In the order of the requests.
     Each(Vec<Reply>),
     /// Each request has to be sent alone: a condition is false, or etcd refuses something.
@@ -31,7 +31,7 @@ pub(crate) enum BundleReply {
 }
 
 impl Request {
-    /// Returns how many operations the request adds to a bundle, or `None` if it is always sent alone.
+    /// Returns how many operations the request adds to a batch, or `None` if it is always sent alone.
     pub(crate) fn operations(&self) -> Option<usize> {
         match &self.op {
             // Each copy has its own chance to miss a member that hangs.
@@ -59,22 +59,22 @@ impl Request {
     }
 }
 
-impl Bundle {
+impl Batch {
     pub(crate) fn of(request: Arc<Request>) -> Self {
         Self { requests: vec![request] }
     }
 
-    /// Packs requests into bundles with up to `limit` operations.
+    /// Packs requests into batches with up to `limit` operations.
     pub(crate) fn pack(requests: Vec<Arc<Request>>, limit: usize) -> Vec<Self> {
-        let mut bundles: Vec<Self> = Vec::new();
+        let mut batches: Vec<Self> = Vec::new();
         for request in requests {
-            let newest_alike = bundles.iter_mut().rev().find(|bundle| bundle.requests[0].can_share_with(&request));
+            let newest_alike = batches.iter_mut().rev().find(|batch| batch.requests[0].can_share_with(&request));
             match newest_alike {
-                Some(bundle) if bundle.has_room(&request, limit) => bundle.requests.push(request),
-                _ => bundles.push(Self::of(request)),
+                Some(batch) if batch.has_room(&request, limit) => batch.requests.push(request),
+                _ => batches.push(Self::of(request)),
             }
         }
-        bundles
+        batches
     }
 
     fn has_room(&self, request: &Request, limit: usize) -> bool {
@@ -128,25 +128,25 @@ impl Bundle {
     }
 
     /// Returns `None` if the response is incomplete.
-    pub(crate) fn decode(&self, response: &Response) -> Option<BundleReply> {
+    pub(crate) fn decode(&self, response: &Response) -> Option<BatchReply> {
         match (self.requests(), response) {
-            ([only], _) => Some(BundleReply::Each(vec![only.decode(response)?])),
-            (_, Response::Txn(txn)) if txn.succeeded() => self.share_out(txn).map(BundleReply::Each),
-            (_, Response::Txn(txn)) if self.tries() => self.decline(txn).map(BundleReply::Each),
-            (_, Response::Txn(_)) => Some(BundleReply::Split),
+            ([only], _) => Some(BatchReply::Each(vec![only.decode(response)?])),
+            (_, Response::Txn(txn)) if txn.succeeded() => self.share_out(txn).map(BatchReply::Each),
+            (_, Response::Txn(txn)) if self.tries() => self.decline(txn).map(BatchReply::Each),
+            (_, Response::Txn(_)) => Some(BatchReply::Split),
             (_, Response::Get(_) | Response::Delete(_)) => None,
         }
     }
 
     /// Returns what a failure of the call means for the requests.
-    pub(crate) fn fail(&self, failure: Failure) -> BundleReply {
+    pub(crate) fn fail(&self, failure: Failure) -> BatchReply {
         // If its database is full, etcd before 3.5.7 refuses every transaction. It still deletes single keys.
         let may_pass_alone = failure == Failure::Never || failure == Failure::Full && self.deletes();
-        let each = |reply: &dyn Fn() -> Reply| BundleReply::Each(self.requests.iter().map(|_| reply()).collect());
+        let each = |reply: &dyn Fn() -> Reply| BatchReply::Each(self.requests.iter().map(|_| reply()).collect());
         if !may_pass_alone || self.requests.len() == 1 {
             return each(&|| Reply::Failed(failure));
         }
-        if self.tries() { each(&|| Reply::Declined(Vec::new())) } else { BundleReply::Split }
+        if self.tries() { each(&|| Reply::Declined(Vec::new())) } else { BatchReply::Split }
     }
 
     fn decline(&self, txn: &TxnResponse) -> Option<Vec<Reply>> {
