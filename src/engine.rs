@@ -49,7 +49,7 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///    - callers: [`acquire`](Self::acquire), [`release`](Self::release), [`hurry`](Self::hurry),
 ///      [`missing`](Self::missing);
 ///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
-///      [`pass_turn`](Self::pass_turn) before;
+///      [`return_permit`](Self::return_permit) before;
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
 ///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
 /// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is credit for what is
@@ -61,7 +61,7 @@ pub(crate) struct Engine {
     queues: BTreeMap<Key, Queue>,
     /// Queues that have heard something since the last `settle`.
     changed: Vec<Key>,
-    /// Queues that wait for a turn to send a request.
+    /// Queues that wait for an in-flight permit to send a request.
     stalled: VecDeque<Key>,
     /// Queues for which time matters.
     awaiting_tick: BTreeSet<Key>,
@@ -104,9 +104,9 @@ impl Engine {
     }
 
     /// A request has failed, and that will be reported after a delay. Another one can be sent meanwhile.
-    pub(crate) fn pass_turn(&mut self, request: &Request) {
+    pub(crate) fn return_permit(&mut self, request: &Request) {
         if request.config.lease == self.context.config.lease {
-            self.report(request.name.prefix().as_bytes(), |queue, context| queue.pass_turn(context, request.id));
+            self.report(request.name.prefix().as_bytes(), |queue, context| queue.return_permit(context, request.id));
         }
     }
 
@@ -174,8 +174,8 @@ impl Engine {
     }
 
     /// Returns how many requests can be sent at once.
-    pub(crate) fn turns(&self) -> usize {
-        self.context.turns
+    pub(crate) fn in_flight_permits(&self) -> usize {
+        self.context.in_flight_permits
     }
 
     pub(crate) fn needs_tick(&self) -> bool {
@@ -208,8 +208,8 @@ impl Engine {
                 self.settle_queue(prefix);
             }
         }
-        // These come before the others, so that a busy queue does not keep all turns.
-        while self.context.turns > 0
+        // These come before the others, so that a busy queue does not keep all in-flight permits.
+        while self.context.in_flight_permits > 0
             && let Some(prefix) = self.stalled.pop_front()
         {
             if let Some(queue) = self.queues.get_mut(&prefix) {
@@ -235,7 +235,7 @@ impl Engine {
     fn settle_queue(&mut self, prefix: Key) {
         let Some(queue) = self.queues.get_mut(&prefix) else { return };
         queue.settle(&mut self.context);
-        if self.context.turns == 0 && !queue.is_stalled {
+        if self.context.in_flight_permits == 0 && !queue.is_stalled {
             queue.is_stalled = true;
             self.stalled.push_back(prefix.clone());
         }

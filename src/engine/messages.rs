@@ -50,11 +50,11 @@ pub(crate) struct Limits {
     /// How many keys a request deletes or probes. etcd allows 128 operations.
     pub(crate) chunk: usize,
     /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
-    pub(crate) turns: usize,
+    pub(crate) in_flight_permits: usize,
 }
 
 impl Limits {
-    pub(crate) const USUAL: Self = Self { list: 48, long: 256, quarters: 4, chunk: 100, turns: 64 };
+    pub(crate) const USUAL: Self = Self { list: 48, long: 256, quarters: 4, chunk: 100, in_flight_permits: 64 };
 }
 
 /// What a caller asks for.

@@ -31,7 +31,7 @@ pub(super) struct Context {
     /// The mod revision of the fence key.
     pub(super) fence: Revision,
     /// How many more requests may be sent.
-    pub(super) turns: usize,
+    pub(super) in_flight_permits: usize,
     /// How many more of them may be copies or repeats.
     pub(super) credit: Credit,
     pub(super) unpaid: Unpaid,
@@ -47,7 +47,7 @@ pub(super) struct Context {
 pub(super) struct Queue {
     name: Arc<Name>,
     pub(super) prefix: Key,
-    /// It is among those that wait for a turn.
+    /// It is among those that wait for an in-flight permit.
     pub(super) is_stalled: bool,
     /// The prefix of the session's keys in each lane.
     own: PerLane<Key>,
@@ -70,7 +70,7 @@ struct Sent {
     request: Arc<Request>,
     /// How many replies may still come.
     copies: u32,
-    has_turn: bool,
+    has_permit: bool,
 }
 
 struct Place {
@@ -215,7 +215,7 @@ struct Exits {
 impl Context {
     pub(super) fn new(config: EngineConfig, numbers: Arc<KeyNumbers>) -> Self {
         Self {
-            turns: config.limits.turns,
+            in_flight_permits: config.limits.in_flight_permits,
             config: Arc::new(config),
             fence: 0,
             credit: Credit::default(),
@@ -298,12 +298,12 @@ impl Queue {
         }
     }
 
-    pub(super) fn pass_turn(&mut self, context: &mut Context, id: RequestId) {
+    pub(super) fn return_permit(&mut self, context: &mut Context, id: RequestId) {
         if let Some(sent) = self.requests.get_mut(&id)
-            && sent.has_turn
+            && sent.has_permit
         {
-            sent.has_turn = false;
-            context.turns += 1;
+            sent.has_permit = false;
+            context.in_flight_permits += 1;
         }
     }
 
@@ -327,11 +327,11 @@ impl Queue {
 
     /// Ends a request. Later replies to its copies count for nothing.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
-        let Sent { request, has_turn, .. } = self.requests.remove(&id).expect("the request is on its way");
+        let Sent { request, has_permit, .. } = self.requests.remove(&id).expect("the request is on its way");
         self.overdue.remove(&id);
         let is_deletion = matches!(request.op, Op::Leave { .. });
-        if has_turn {
-            context.turns += 1;
+        if has_permit {
+            context.in_flight_permits += 1;
         }
         match (&reply, self.places.get_mut(&request.place)) {
             (Reply::Failed(_), Some(place)) => place.failures += 1,
@@ -369,10 +369,10 @@ impl Queue {
     }
 
     fn send(&mut self, context: &mut Context, place: PlaceId, op: Op) -> RequestId {
-        // A deletion needs no turn, because it lets others go on.
-        let has_turn = !matches!(op, Op::Leave { .. });
-        if has_turn {
-            context.turns -= 1;
+        // A deletion needs no in-flight permit, because it lets others go on.
+        let has_permit = !matches!(op, Op::Leave { .. });
+        if has_permit {
+            context.in_flight_permits -= 1;
         }
         let Place { rule, failures, .. } = *self.places[&place];
         let id = context.next_id();
@@ -387,7 +387,7 @@ impl Queue {
             fence: context.fence,
             op,
         });
-        self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_turn });
+        self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_permit });
         context.outputs.push(Output::Send(request));
         id
     }

@@ -55,7 +55,7 @@ pub struct MultiGuard {
 }
 
 /// How many locks a call tries at the same time. The session sends no more requests at once.
-const TOGETHER: usize = Limits::USUAL.turns;
+const TOGETHER: usize = Limits::USUAL.in_flight_permits;
 
 /// How long to wait for all of them.
 #[derive(Clone, Copy)]

@@ -66,7 +66,7 @@ impl Core {
     pub(super) fn try_together(self: &Arc<Self>, lease: &Arc<Lease>, wishes: &[Arc<Wish>]) -> Vec<Arc<PlaceView>> {
         let mut deferred = Deferred::default();
         let places = self.report_under(Some(lease), |running| {
-            let sendable = wishes.iter().take(running.engine.turns().max(1));
+            let sendable = wishes.iter().take(running.engine.in_flight_permits().max(1));
             let places: Vec<_> = sendable.map(|wish| self.take_place(running, lease, wish)).collect();
             self.settle(running, &mut deferred);
             places

@@ -64,7 +64,7 @@ impl Queue {
 
     pub(super) fn send_steps(&mut self, context: &mut Context) {
         let mut held_back = Vec::new();
-        while context.turns > 0
+        while context.in_flight_permits > 0
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };

@@ -245,7 +245,7 @@ impl Queue {
     }
 
     pub(super) fn read(&mut self, context: &mut Context, id: PlaceId, op: Op) {
-        if self.waits.read.is_some() || context.turns == 0 {
+        if self.waits.read.is_some() || context.in_flight_permits == 0 {
             return;
         }
         let is_paid = self.pay_repeat(context, id);

@@ -206,7 +206,7 @@ impl World {
         self.tell(|| format!("    {s}: reply to {}: {reply:?}", request.id));
         self.note_part(s, &request, &reply);
         if matches!(reply, Reply::Failed(_)) {
-            self.report(s, |engine| engine.pass_turn(&request));
+            self.report(s, |engine| engine.return_permit(&request));
         }
         let report = if matches!(reply, Reply::Listed(_)) { Self::settle } else { Self::report };
         report(self, s, |engine: &mut Engine| engine.replied(&request, reply));

@@ -193,7 +193,8 @@ impl World {
         assert!(self.etcd.store.live.keys().all(|key| key[0] == b'~'), "a key is left");
         for (s, session) in self.sessions.iter().enumerate() {
             let engine = session.engine.as_ref().expect("it has a lease");
-            let is_idle = engine.queues.is_empty() && engine.context.turns == self.plan.limits.turns;
+            let is_idle =
+                engine.queues.is_empty() && engine.context.in_flight_permits == self.plan.limits.in_flight_permits;
             let is_empty = session.places.is_empty() && session.stream.watches.is_empty() && session.asked.is_empty();
             assert!(is_idle && is_empty, "something is left in session {s}");
         }

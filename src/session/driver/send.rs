@@ -121,10 +121,10 @@ impl Core {
         reply
     }
 
-    /// Frees the turn of a request that has failed, and keeps the error for its caller.
+    /// Frees the in-flight permit of a request that has failed, and keeps the error for its caller.
     fn pass_on(self: &Arc<Self>, request: &Request, failure: Failure, error: Error) {
         let place = self.report(|RunningEngine { engine, views, .. }| {
-            engine.pass_turn(request);
+            engine.return_permit(request);
             views.get(&request.place).cloned()
         });
         if let Some(place) = place.flatten().filter(|place| place.lease.id == request.config.lease) {

@@ -16,7 +16,7 @@ use crate::transport::warnings::Opening;
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
 const OPENING: usize = 32;
-static TURNS: Semaphore = Semaphore::const_new(OPENING);
+static PERMITS: Semaphore = Semaphore::const_new(OPENING);
 
 impl Renewer {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
@@ -27,8 +27,8 @@ impl Renewer {
         let mut earlier = None;
         let mut delays = backoff::delays();
         loop {
-            let turn = TURNS.acquire().await.expect("it is never closed");
-            // Waiting for a turn does not count against etcd's time limit, but it counts against `patience`.
+            let permit = PERMITS.acquire().await.expect("it is never closed");
+            // Waiting for a permit does not count against etcd's time limit, but it counts against `patience`.
             let started = *begun.get_or_insert_with(|| if patience.is_some() { asked } else { Instant::now() });
             let connect = patience.unwrap_or(CONNECT_LIMIT);
             let answer = patience.unwrap_or(CALL_LIMIT);
@@ -48,7 +48,7 @@ impl Renewer {
                     None => (no_answer(answer).at(&self.requests.endpoints), answer),
                 },
             };
-            drop(turn);
+            drop(permit);
             let delay = delays.next();
             if started.elapsed() + delay >= limit {
                 return Err(error);
