@@ -14,7 +14,7 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
-//! | `queue/extra.rs`, [`credit`] | When is a request copied or repeated? |
+//! | `queue/extra.rs`, [`credit`] | When is a request hedged or repeated? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 //! | [`batch`] | Which requests share a transaction? |
 
@@ -93,7 +93,7 @@ impl Engine {
         self.report(key, |queue, context| queue.release(context, place, hand_over));
     }
 
-    /// Asks for a copy of the request of a place, because a member may hang. The first answer counts.
+    /// Asks to hedge the request of a place, because a member may hang. The first answer counts.
     pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
         self.report(key, |queue, context| queue.hurry(context, place));
     }
@@ -187,7 +187,7 @@ impl Engine {
         self.context.unpaid.cheapest()
     }
 
-    /// Watches the keys that are not young any more, repeats slow reads, and forgets the queues without places.
+    /// Watches the keys that are not young any more, hedges slow reads, and forgets the queues without places.
     pub(crate) fn tick(&mut self) {
         self.context.is_busy = false;
         for prefix in take(&mut self.awaiting_tick) {
@@ -198,10 +198,10 @@ impl Engine {
         }
     }
 
-    /// Draws all conclusions from what was reported, and returns what to do. Pays copies and repeats from `credit`.
+    /// Draws all conclusions from what was reported, and returns what to do. Pays hedges and repeats from `credit`.
     pub(crate) fn settle(&mut self, credit: &mut Credit) -> Vec<Output> {
         self.context.credit = *credit;
-        for extra in [Extra::Repeat, Extra::Copy] {
+        for extra in [Extra::Repeat, Extra::Hedge] {
             while self.context.credit.covers(extra)
                 && let Some(prefix) = self.context.unpaid.of(extra).pop_first()
             {

@@ -1,9 +1,9 @@
-//! One budget for all copies and repeats of a session's requests, so that an overload of etcd ends by itself.
+//! One budget for all hedged requests and repeats of a session's requests, so that an overload of etcd ends by itself.
 //!
-//! 1. Each copy and each repeat spends one unit of [`Credit`], and waits while there is none.
-//! 2. Each answer earns all repeats. A prompt one earns the copies, too. So a member that hangs is got round as long as
+//! 1. Each hedge and each repeat spends one unit of [`Credit`], and waits while there is none.
+//! 2. Each answer earns all repeats. A prompt one earns the hedges, too. So a member that hangs is got round as long as
 //!    another one answers.
-//! 3. If a call is late, and no other has ended promptly meanwhile, all of etcd is slow. Copies would only add to its load,
+//! 3. If a call is late, and no other has ended promptly meanwhile, all of etcd is slow. Hedges would only add to its load,
 //!    so they stop.
 //! 4. Time earns one unit in each period. While etcd is slow, a period is as long as the time limit of a call. So a session
 //!    then has about one extra request on its way, and learns from it when etcd is back.
@@ -19,7 +19,7 @@ use crate::engine::credit::{Credit, Extra};
 use crate::error::CallError;
 use crate::sync::lock;
 
-/// A call that takes longer is late. It is also the period while nothing shows that etcd is slow: all copies may have
+/// A call that takes longer is late. It is also the period while nothing shows that etcd is slow: all hedges may have
 /// gone to a member that hangs, before the connection to it counted as silent.
 const PROMPT: Duration = Duration::from_millis(500);
 
@@ -54,7 +54,7 @@ impl Balance {
         self.begun += self.period * periods;
     }
 
-    fn stop_copies(&mut self, period: Duration) {
+    fn stop_hedges(&mut self, period: Duration) {
         self.update();
         self.credit.cut();
         self.period = period;
@@ -78,7 +78,7 @@ impl Budget {
         if shows_no_load {
             *balance = Balance::full();
         } else if sent >= balance.filled {
-            balance.stop_copies(self.slow_period);
+            balance.stop_hedges(self.slow_period);
         }
         if outcome.is_ok() {
             balance.credit.earn_all_repeats();
@@ -88,8 +88,8 @@ impl Budget {
     }
 
     /// Accounts for another sign that etcd is slow.
-    pub(crate) fn stop_copies(&self) {
-        lock(&self.balance).stop_copies(self.slow_period);
+    pub(crate) fn stop_hedges(&self) {
+        lock(&self.balance).stop_hedges(self.slow_period);
     }
 
     /// Waits until there is credit for a request, and pays for it. Cancel safe.
@@ -150,8 +150,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_call_decides_how_many_copies_and_repeats_follow() {
-        // The copies and repeats after it: if the budget was empty, and if it was full.
+    async fn the_end_of_a_call_decides_how_many_hedges_and_repeats_follow() {
+        // The hedges and repeats after it: if the budget was empty, and if it was full.
         for (outcome, takes, after_empty, after_full) in [
             (Ok(()), PROMPT, (10, 12), (10, 12)),
             (failure(Status::unknown("connection reset")), PROMPT, (10, 12), (10, 12)),
@@ -163,19 +163,19 @@ mod tests {
             let budget = Budget::new(PERIOD);
             for expected in [after_full, after_empty] {
                 call(&budget, takes, &outcome).await;
-                let copies = spend(&budget, Extra::Copy);
-                assert_eq!((copies, spend(&budget, Extra::Repeat)), expected, "{outcome:?} after {takes:?}");
+                let hedges = spend(&budget, Extra::Hedge);
+                assert_eq!((hedges, spend(&budget, Extra::Repeat)), expected, "{outcome:?} after {takes:?}");
             }
         }
     }
 
-    /// Its member hangs, and another one has answered its copy.
+    /// Its member hangs, and another one has answered its hedge.
     #[tokio::test(start_paused = true)]
     async fn a_late_call_costs_nothing_if_another_was_answered_meanwhile() {
         let budget = Budget::new(PERIOD);
         for late in [Ok(()), Err(CallError::TimedOut)] {
             tokio::join!(call(&budget, PERIOD, &late), call(&budget, PROMPT, &Ok(())));
-            assert_eq!(spend(&budget, Extra::Copy), 10);
+            assert_eq!(spend(&budget, Extra::Hedge), 10);
         }
     }
 
@@ -186,38 +186,38 @@ mod tests {
         let begun = Instant::now();
         for _ in 0..12 {
             budget.pay(Extra::Repeat).await;
-            assert_eq!(spend(&budget, Extra::Copy), 0);
+            assert_eq!(spend(&budget, Extra::Hedge), 0);
         }
         assert_eq!(begun.elapsed(), 10 * PERIOD, "two repeats were left");
     }
 
-    /// The connection to a member that hangs counts as silent only after the first copies have taken it.
+    /// The connection to a member that hangs counts as silent only after the first hedges have taken it.
     #[tokio::test(start_paused = true)]
-    async fn another_copy_follows_soon_if_nothing_shows_that_etcd_is_slow() {
+    async fn another_hedge_follows_soon_if_nothing_shows_that_etcd_is_slow() {
         let budget = Budget::new(PERIOD);
-        spend(&budget, Extra::Copy);
+        spend(&budget, Extra::Hedge);
         let begun = Instant::now();
-        budget.pay(Extra::Copy).await;
+        budget.pay(Extra::Hedge).await;
         assert_eq!(begun.elapsed(), PROMPT);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_ends_the_wait_at_once() {
         let budget = Budget::new(PERIOD);
-        spend(&budget, Extra::Copy);
-        let mut copy = Box::pin(budget.pay(Extra::Copy));
-        assert_eq!((&mut copy).now_or_never(), None);
+        spend(&budget, Extra::Hedge);
+        let mut hedge = Box::pin(budget.pay(Extra::Hedge));
+        assert_eq!((&mut hedge).now_or_never(), None);
         budget.count(Instant::now(), &Ok(()));
-        assert_eq!(copy.now_or_never(), Some(()));
+        assert_eq!(hedge.now_or_never(), Some(()));
     }
 
     /// A session that only holds makes no calls. A member may hang when it makes the next one.
     #[tokio::test(start_paused = true)]
     async fn an_idle_session_gets_its_budget_back_and_no_more() {
         let budget = Budget::new(PERIOD);
-        budget.stop_copies();
-        assert_eq!(spend(&budget, Extra::Copy), 0);
+        budget.stop_hedges();
+        assert_eq!(spend(&budget, Extra::Hedge), 0);
         sleep(PERIOD * 1_000).await;
-        assert_eq!(spend(&budget, Extra::Copy), 10);
+        assert_eq!(spend(&budget, Extra::Hedge), 10);
     }
 }

@@ -123,10 +123,10 @@ impl Requests {
         timeout_at(until, self.budget.pay(Extra::Repeat)).await.is_ok()
     }
 
-    /// Waits for `patience`, and then pays for the copy of a call that has no answer. Cancel safe.
-    pub(crate) async fn pay_copy(&self, patience: Duration) {
+    /// Waits for `patience`, and then pays for the hedge of a call that has no answer. Cancel safe.
+    pub(crate) async fn pay_hedge(&self, patience: Duration) {
         sleep(patience).await;
-        self.budget.pay(Extra::Copy).await;
+        self.budget.pay(Extra::Hedge).await;
     }
 
     /// Returns the error that the user sees for a call that failed. It names the endpoints.
@@ -259,7 +259,7 @@ impl Requests {
             let answer = tokio::select! {
                 biased;
                 answer = answers.select_next_some() => answer,
-                () = self.pay_copy(patience) => continue,
+                () = self.pay_hedge(patience) => continue,
             };
             let error = match answer {
                 Ok(reply) => return Ok(reply),

@@ -34,8 +34,8 @@ impl Request {
     /// Returns how many operations the request adds to a batch, or `None` if it is always sent alone.
     pub(crate) fn operations(&self) -> Option<usize> {
         match &self.op {
-            // Each copy has its own chance to miss a member that hangs.
-            _ if self.is_copy => None,
+            // Each hedge has its own chance to miss a member that hangs.
+            _ if self.is_hedge => None,
             Op::Enter { mode: EnterMode::WithoutList, .. } => Some(1),
             Op::Enter { .. } => Some(2),
             Op::Leave { keys, fence: false } => Some(keys.len()),

@@ -122,9 +122,9 @@ fn a_try_ends_although_the_queue_changes_before_each_of_its_requests() {
     assert!(world.holds(0));
 }
 
-/// The fence moves whenever a place leaves that has sent a copy. So a copy with the old one would rarely help.
+/// The fence moves whenever a place leaves that has sent a hedge. So a hedge with the old one would rarely help.
 #[test]
-fn a_copy_of_a_request_has_the_newest_fence() {
+fn a_hedged_request_has_the_newest_fence() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
     play(&mut world, &[Acquire(0, Try), MoveFence(0), Acquire(1, Try), Advance(1), Advance(1)]);
     play(&mut world, &[Hurry(0), Advance(2), Advance(2)]);

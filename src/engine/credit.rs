@@ -1,4 +1,4 @@
-//! What is left of a session's budget for copies and repeats. `client/budget.rs` says how it is earned.
+//! What is left of a session's budget for hedges and repeats. `client/budget.rs` says how it is earned.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::name::Key;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extra {
     /// It is sent beside a request that has no answer yet, because a member may hang.
-    Copy,
+    Hedge,
     /// It is sent after a request that has failed.
     Repeat,
 }
@@ -16,17 +16,17 @@ pub(crate) enum Extra {
 /// How many extra requests may be sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Credit {
-    copies: u32,
+    hedges: u32,
     repeats: u32,
 }
 
 impl Credit {
-    /// If one of three members hangs, a request and ten copies all reach it once in 177,147 times.
-    pub(crate) const FULL: Self = Self { copies: 10, repeats: 12 };
+    /// If one of three members hangs, a request and ten hedges all reach it once in 177,147 times.
+    pub(crate) const FULL: Self = Self { hedges: 10, repeats: 12 };
 
     pub(crate) fn covers(self, extra: Extra) -> bool {
         match extra {
-            Extra::Copy => self.copies > 0,
+            Extra::Hedge => self.hedges > 0,
             Extra::Repeat => self.repeats > 0,
         }
     }
@@ -36,7 +36,7 @@ impl Credit {
     pub(crate) fn pay(&mut self, extra: Extra) -> bool {
         match extra {
             _ if !self.covers(extra) => return false,
-            Extra::Copy => self.copies -= 1,
+            Extra::Hedge => self.hedges -= 1,
             Extra::Repeat => self.repeats -= 1,
         }
         true
@@ -46,16 +46,16 @@ impl Credit {
     pub(crate) fn earn(&mut self, requests: u32) {
         let repeats = requests.min(Self::FULL.repeats - self.repeats);
         self.repeats += repeats;
-        self.copies += (requests - repeats).min(Self::FULL.copies - self.copies);
+        self.hedges += (requests - repeats).min(Self::FULL.hedges - self.hedges);
     }
 
     pub(crate) fn earn_all_repeats(&mut self) {
         self.repeats = Self::FULL.repeats;
     }
 
-    /// Leaves no copy, and two repeats at most.
+    /// Leaves no hedge, and two repeats at most.
     pub(crate) fn cut(&mut self) {
-        self.copies = 0;
+        self.hedges = 0;
         self.repeats = self.repeats.min(2);
     }
 }
@@ -63,20 +63,20 @@ impl Credit {
 /// The queues that wait for credit, by their prefixes.
 #[derive(Default)]
 pub(super) struct Unpaid {
-    copies: BTreeSet<Key>,
+    hedges: BTreeSet<Key>,
     repeats: BTreeSet<Key>,
 }
 
 impl Unpaid {
     pub(super) fn of(&mut self, extra: Extra) -> &mut BTreeSet<Key> {
         match extra {
-            Extra::Copy => &mut self.copies,
+            Extra::Hedge => &mut self.hedges,
             Extra::Repeat => &mut self.repeats,
         }
     }
 
     /// Returns what time earns first.
     pub(super) fn cheapest(&self) -> Option<Extra> {
-        if self.repeats.is_empty() { self.copies.first().map(|_| Extra::Copy) } else { Some(Extra::Repeat) }
+        if self.repeats.is_empty() { self.hedges.first().map(|_| Extra::Hedge) } else { Some(Extra::Repeat) }
     }
 }

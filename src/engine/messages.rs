@@ -188,7 +188,7 @@ pub(crate) struct Request {
     pub(crate) rule: Rule,
     pub(crate) failures: u32,
     /// Another request with this id was sent before.
-    pub(crate) is_copy: bool,
+    pub(crate) is_hedge: bool,
     /// The revision of the fence key, as the session knew it when it sent the request.
     pub(crate) fence: Revision,
     pub(crate) op: Op,

@@ -32,7 +32,7 @@ pub(super) struct Context {
     pub(super) fence: Revision,
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
-    /// How many more of them may be copies or repeats.
+    /// How many more of them may be hedges or repeats.
     pub(super) credit: Credit,
     pub(super) unpaid: Unpaid,
     /// A place has entered since the last tick.
@@ -69,7 +69,7 @@ pub(super) struct Queue {
 struct Sent {
     request: Arc<Request>,
     /// How many replies may still come.
-    copies: u32,
+    attempts: u32,
     has_permit: bool,
 }
 
@@ -278,7 +278,7 @@ impl Queue {
         self.serve_waiters(context);
         self.watch_own_keys(context);
         self.send_steps(context);
-        self.send_copies(context);
+        self.send_hedges(context);
         self.line.forget_deletions(self.requests.keys().next().copied().unwrap_or(RequestId::MAX));
     }
 
@@ -291,9 +291,9 @@ impl Queue {
     }
 
     pub(super) fn replied(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
-        let Some(Sent { copies, .. }) = self.requests.get_mut(&id) else { return };
-        *copies -= 1;
-        if *copies == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
+        let Some(Sent { attempts, .. }) = self.requests.get_mut(&id) else { return };
+        *attempts -= 1;
+        if *attempts == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
             self.conclude(context, id, reply);
         }
     }
@@ -315,7 +315,7 @@ impl Queue {
 
     pub(super) fn needs_tick(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
-        self.is_idle() || has_young || self.has_read_to_copy() || !self.exits.chunks.is_empty()
+        self.is_idle() || has_young || self.has_read_to_hedge() || !self.exits.chunks.is_empty()
     }
 
     pub(super) fn tick(&mut self) {
@@ -325,7 +325,7 @@ impl Queue {
         self.age_read();
     }
 
-    /// Ends a request. Later replies to its copies count for nothing.
+    /// Ends a request. Later replies to its hedges count for nothing.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
         let Sent { request, has_permit, .. } = self.requests.remove(&id).expect("the request is on its way");
         self.overdue.remove(&id);
@@ -383,11 +383,11 @@ impl Queue {
             place,
             rule,
             failures,
-            is_copy: false,
+            is_hedge: false,
             fence: context.fence,
             op,
         });
-        self.requests.insert(id, Sent { request: request.clone(), copies: 1, has_permit });
+        self.requests.insert(id, Sent { request: request.clone(), attempts: 1, has_permit });
         context.outputs.push(Output::Send(request));
         id
     }

@@ -72,7 +72,7 @@ pub(super) async fn run(renewer: &Renewer, mut lease: Arc<Lease>) {
         }
         if loss == Loss::Expired {
             // If etcd is overloaded, thousands of sessions come back at this moment.
-            core.budget.stop_copies();
+            core.budget.stop_hedges();
         }
         let last = lease.id;
         core.phase.send_replace(Phase::Between { last, refusal: None });
@@ -223,7 +223,7 @@ impl Renewer {
                 biased;
                 task = answers.select_next_some() => task,
                 () = sleep_until(until) => break,
-                () = self.requests.pay_copy(patience) => continue,
+                () = self.requests.pay_hedge(patience) => continue,
             };
             // The task fails only if the runtime shuts down.
             let Ok(answer) = task else { return Err(Error::Closed) };

@@ -37,8 +37,8 @@ const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 /// gRPC puts five bytes before each message.
 const PREFIX: usize = 5;
 
-/// A session copies a read that has no answer after 300 ms, as happens on a busy machine. The first can arrive late, too.
-const COPY_AFTER: Duration = Duration::from_millis(200);
+/// A session hedges a read that has no answer after 300 ms, as happens on a busy machine. The first can arrive late, too.
+const HEDGE_AFTER: Duration = Duration::from_millis(200);
 
 /// What Envoy 1.40 answers if its member goes away, before or after it has got the request.
 pub(crate) const ENVOY: Says = Says::Status(
@@ -169,11 +169,11 @@ impl Mesh {
         self.sidecar.has_advertised.load(Ordering::SeqCst)
     }
 
-    /// Returns the ranges of all reads so far, apart from copies and from those in transactions.
+    /// Returns the ranges of all reads so far, apart from hedges and from those in transactions.
     pub(crate) fn ranges(&self) -> Vec<Range<Vec<u8>>> {
         let reads = self.sidecar.reads.lock().expect("nobody panics");
-        let is_copy = |read, at| reads.iter().any(|(other, earlier)| other == read && *earlier + COPY_AFTER <= at);
-        let firsts = reads.iter().filter(|(read, at)| !is_copy(read, *at));
+        let is_hedge = |read, at| reads.iter().any(|(other, earlier)| other == read && *earlier + HEDGE_AFTER <= at);
+        let firsts = reads.iter().filter(|(read, at)| !is_hedge(read, *at));
         firsts.map(|(read, _)| read.key.clone()..read.range_end.clone()).collect()
     }
 

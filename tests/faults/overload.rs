@@ -1,4 +1,4 @@
-//! While etcd is slow, a session does not add to its load with copies and repeats.
+//! While etcd is slow, a session does not add to its load with hedges and repeats.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tenure::etcd_client::Client;
 use tenure::testing::FakeEtcd;
 use tokio::time::{Instant, sleep};
 
-/// Long enough for two copies of a read.
+/// Long enough for two hedges of a read.
 const SLOW: Duration = Duration::from_millis(1_600);
 
 const OVERLOAD: &str = "etcdserver: too many requests";
@@ -20,7 +20,7 @@ async fn handled(world: &World, method: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn slow_answers_bring_about_ten_copies_and_then_none() -> TestResult {
+async fn slow_answers_bring_about_ten_hedges_and_then_none() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let mutex = detour.session().await?.mutex("name");
@@ -32,14 +32,14 @@ async fn slow_answers_bring_about_ten_copies_and_then_none() -> TestResult {
         .await;
         let mut before = world.quiet_requests().await;
         detour.link.set(Mode::LateAnswers(SLOW));
-        // The copies that the budget has, and the time that pays for one more.
-        for (copies, period) in [(10, Duration::from_millis(500)), (0, Duration::from_secs(5))] {
+        // The hedges that the budget has, and the time that pays for one more.
+        for (hedges, period) in [(10, Duration::from_millis(500)), (0, Duration::from_secs(5))] {
             let begun = Instant::now();
             try_join_all((0..50).map(|_| mutex.queue())).await?;
             let earned = begun.elapsed().div_duration_f64(period).ceil() as u64;
             let after = world.requests().await;
             let sent = after.since(before).reads - 50;
-            assert!((copies..=copies + earned).contains(&sent), "{sent} copies");
+            assert!((hedges..=hedges + earned).contains(&sent), "{sent} hedges");
             before = after;
         }
         detour.link.set(Mode::Pass);
@@ -113,7 +113,7 @@ async fn a_session_has_a_new_lease_soon_after_etcd_is_fast_again() -> TestResult
     Ok(())
 }
 
-/// An answer that takes more than 0.5 s stops the copies, but not the repeats.
+/// An answer that takes more than 0.5 s stops the hedges, but not the repeats.
 #[tokio::test(start_paused = true)]
 async fn repeats_take_no_more_round_trips_on_a_slow_link() -> TestResult {
     for round_trip in [480, 600].map(Duration::from_millis) {

@@ -62,7 +62,7 @@ async fn a_free_number_costs_one_read_and_one_transaction_with_1000_of_1024_take
             loop {
                 let (before, begun) = (world.quiet_requests().await, Instant::now());
                 let number = session.numbers("id", 1_024).take().await?;
-                // After this time, a session sends a copy of its read.
+                // After this time, a session hedges its read.
                 if begun.elapsed() < Duration::from_millis(500) {
                     return TestResult::Ok((number, world.quiet_requests().await.since(before)));
                 }

@@ -1,4 +1,4 @@
-//! Copies and repeats of requests, which the session pays from its budget.
+//! Hedged requests and repeats, which the session pays from its budget.
 //!
 //! 1. A request that the credit does not cover stays due. It is sent when there is credit, if it is still needed then.
 //! 2. A deletion costs nothing, and waits for no request that is not on its way.
@@ -10,7 +10,7 @@ use crate::engine::credit::Extra;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 
 /// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK): after 0.3, 0.6, 1.2 and 2.4 s.
-const TICKS_UNTIL_COPY: [u32; 4] = [6, 12, 24, 48];
+const TICKS_UNTIL_HEDGE: [u32; 4] = [6, 12, 24, 48];
 
 impl Queue {
     pub(in crate::engine) fn hurry(&mut self, context: &mut Context, id: PlaceId) {
@@ -25,46 +25,46 @@ impl Queue {
         let deletion = || self.requests.values().find(|sent| matches!(sent.request.op, Op::Leave { .. }));
         let Some(Sent { request, .. }) = own.or_else(deletion) else { return };
         if matches!(request.op, Op::Leave { .. }) {
-            self.copy(context, request.id);
+            self.hedge(context, request.id);
         } else {
             self.overdue.insert(request.id);
         }
     }
 
-    /// Returns whether the read for the waiters will need another copy. Its time stands still while one waits for credit.
-    pub(super) fn has_read_to_copy(&self) -> bool {
-        let has_copies_left = |read: PendingRead| TICKS_UNTIL_COPY.iter().any(|ticks| read.ticks < *ticks);
-        self.waits.read.is_some_and(|read| has_copies_left(read) && !self.overdue.contains(&read.request))
+    /// Returns whether the read for the waiters will need another hedge. Its time stands still while one waits for credit.
+    pub(super) fn has_read_to_hedge(&self) -> bool {
+        let has_hedges_left = |read: PendingRead| TICKS_UNTIL_HEDGE.iter().any(|ticks| read.ticks < *ticks);
+        self.waits.read.is_some_and(|read| has_hedges_left(read) && !self.overdue.contains(&read.request))
     }
 
     /// Counts a tick. All waiters depend on their read, and the member that was asked may hang.
     pub(super) fn age_read(&mut self) {
         let Some(read) = &mut self.waits.read else { return };
         read.ticks += 1;
-        if TICKS_UNTIL_COPY.contains(&read.ticks) {
+        if TICKS_UNTIL_HEDGE.contains(&read.ticks) {
             self.overdue.insert(read.request);
         }
     }
 
-    pub(super) fn send_copies(&mut self, context: &mut Context) {
+    pub(super) fn send_hedges(&mut self, context: &mut Context) {
         while let Some(&id) = self.overdue.first() {
-            let is_paid = self.pay(context, Extra::Copy);
+            let is_paid = self.pay(context, Extra::Hedge);
             if !is_paid {
                 return;
             }
             self.overdue.remove(&id);
-            self.copy(context, id);
+            self.hedge(context, id);
         }
     }
 
-    fn copy(&mut self, context: &mut Context, id: RequestId) {
-        let Sent { request, copies, .. } = self.requests.get_mut(&id).expect("the request is on its way");
-        *copies += 1;
-        let mut copy = Request::clone(request);
-        copy.is_copy = true;
-        copy.fence = context.fence;
-        self.may_come_late(&copy);
-        context.outputs.push(Output::Send(Arc::new(copy)));
+    fn hedge(&mut self, context: &mut Context, id: RequestId) {
+        let Sent { request, attempts, .. } = self.requests.get_mut(&id).expect("the request is on its way");
+        *attempts += 1;
+        let mut hedge = Request::clone(request);
+        hedge.is_hedge = true;
+        hedge.fence = context.fence;
+        self.may_come_late(&hedge);
+        context.outputs.push(Output::Send(Arc::new(hedge)));
     }
 
     /// Pays for the next request of a place if its last one has failed. Returns whether the request may be sent.

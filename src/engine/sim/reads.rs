@@ -29,8 +29,8 @@ impl World {
 
     /// A session sends a request.
     pub(super) fn check_read(&mut self, s: usize, request: &Request) {
-        // A copy was decided on earlier, when the session knew less.
-        if request.is_copy {
+        // A hedge was decided on earlier, when the session knew less.
+        if request.is_hedge {
             return;
         }
         match (&request.op, &self.sessions[s].part) {
@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    /// A reply reaches a session. Of the copies of a request, only the first reply counts.
+    /// A reply reaches a session. Of a request and its hedges, only the first reply counts.
     pub(super) fn note_part(&mut self, s: usize, request: &Request, reply: &Reply) {
         let session = &mut self.sessions[s];
         let is_awaited = matches!(session.part, Some(SimPart::Asked(id)) if id == request.id);

@@ -20,7 +20,7 @@ use crate::session::handle::Session;
 use crate::telemetry::{Holding, Waiting};
 use crate::token::FencingToken;
 
-/// The least time that a copy of a request gets for its answer.
+/// The least time that a hedged request gets for its answer.
 const SHORTEST: Duration = Duration::from_millis(100);
 
 /// Dropping it gives its place up.
@@ -110,7 +110,7 @@ impl Claim {
         }
     }
 
-    /// Does the same, and fails after `limit`. A member may hang, so it sends copies of its request. The first goes after
+    /// Does the same, and fails after `limit`. A member may hang, so it hedges its request. The first hedge goes after
     /// half of the time that is left, and each further one after a quarter. No pause exceeds that share of a call's limit.
     pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
         let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
