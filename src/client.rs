@@ -6,8 +6,8 @@
 //! | [`connect`] | How is a client connected and logged in? |
 //! | [`first_options`] | What if the connect options of a new client cannot be read? |
 //! | [`transport`](crate::transport), a layer below | Which member gets a request? What happens if it fails or moves? |
-//! | [`requests`] | How long may a call take, and when is it repeated? |
-//! | [`budget`] | How many hedged requests and repeats may be sent while etcd is slow? |
+//! | [`requests`] | How long may a call take, and when is it retried? |
+//! | [`budget`] | How many hedged requests and retries may be sent while etcd is slow? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`chunks`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |

@@ -14,7 +14,7 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
-//! | `queue/extra.rs`, [`credit`] | When is a request hedged or repeated? |
+//! | `queue/extra.rs`, [`credit`] | When is a request hedged or retried? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 //! | [`batch`] | Which requests share a transaction? |
 
@@ -198,10 +198,10 @@ impl Engine {
         }
     }
 
-    /// Draws all conclusions from what was reported, and returns what to do. Pays hedges and repeats from `credit`.
+    /// Draws all conclusions from what was reported, and returns what to do. Pays hedges and retries from `credit`.
     pub(crate) fn settle(&mut self, credit: &mut Credit) -> Vec<Output> {
         self.context.credit = *credit;
-        for extra in [Extra::Repeat, Extra::Hedge] {
+        for extra in [Extra::Retry, Extra::Hedge] {
             while self.context.credit.covers(extra)
                 && let Some(prefix) = self.context.unpaid.of(extra).pop_first()
             {

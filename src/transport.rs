@@ -6,7 +6,7 @@
 //! 2. Each search reads the connect options and resolves the names again, so that replaced certificates and moved members
 //!    are found.
 //! 3. If a member fails, the watches on its link [break](exchange), so that they move, too. Other requests stay there.
-//! 4. A request goes to another member only if nothing of it was sent. Whatever else fails is the caller's to repeat.
+//! 4. A request goes to another member only if nothing of it was sent. Whatever else fails is the caller's to retry.
 //! 5. An address that the caller has not given is used only with [`proof`] that it leads to the same store.
 
 pub(crate) mod address;

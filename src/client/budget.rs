@@ -1,7 +1,7 @@
-//! One budget for all hedged requests and repeats of a session's requests, so that an overload of etcd ends by itself.
+//! One budget for all hedged requests and retries of a session's requests, so that an overload of etcd ends by itself.
 //!
-//! 1. Each hedge and each repeat spends one unit of [`Credit`], and waits while there is none.
-//! 2. Each answer earns all repeats. A prompt one earns the hedges, too. So a member that hangs is got round as long as
+//! 1. Each hedge and each retry spends one unit of [`Credit`], and waits while there is none.
+//! 2. Each answer earns all retries. A prompt one earns the hedges, too. So a member that hangs is got round as long as
 //!    another one answers.
 //! 3. If a call is late, and no other has ended promptly meanwhile, all of etcd is slow. Hedges would only add to its load,
 //!    so they stop.
@@ -81,7 +81,7 @@ impl Budget {
             balance.stop_hedges(self.slow_period);
         }
         if outcome.is_ok() {
-            balance.credit.earn_all_repeats();
+            balance.credit.earn_all_retries();
         }
         drop(balance);
         self.earned.notify_waiters();
@@ -150,8 +150,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_end_of_a_call_decides_how_many_hedges_and_repeats_follow() {
-        // The hedges and repeats after it: if the budget was empty, and if it was full.
+    async fn the_end_of_a_call_decides_how_many_hedges_and_retries_follow() {
+        // The hedges and retries after it: if the budget was empty, and if it was full.
         for (outcome, takes, after_empty, after_full) in [
             (Ok(()), PROMPT, (10, 12), (10, 12)),
             (failure(Status::unknown("connection reset")), PROMPT, (10, 12), (10, 12)),
@@ -164,7 +164,7 @@ mod tests {
             for expected in [after_full, after_empty] {
                 call(&budget, takes, &outcome).await;
                 let hedges = spend(&budget, Extra::Hedge);
-                assert_eq!((hedges, spend(&budget, Extra::Repeat)), expected, "{outcome:?} after {takes:?}");
+                assert_eq!((hedges, spend(&budget, Extra::Retry)), expected, "{outcome:?} after {takes:?}");
             }
         }
     }
@@ -185,10 +185,10 @@ mod tests {
         call(&budget, PERIOD, &Err(CallError::TimedOut)).await;
         let begun = Instant::now();
         for _ in 0..12 {
-            budget.pay(Extra::Repeat).await;
+            budget.pay(Extra::Retry).await;
             assert_eq!(spend(&budget, Extra::Hedge), 0);
         }
-        assert_eq!(begun.elapsed(), 10 * PERIOD, "two repeats were left");
+        assert_eq!(begun.elapsed(), 10 * PERIOD, "two retries were left");
     }
 
     /// The connection to a member that hangs counts as silent only after the first hedges have taken it.

@@ -108,19 +108,19 @@ impl Requests {
         }
     }
 
-    /// Waits for the next delay, and then pays for the repeat of a call that has failed. Cancel safe.
-    pub(crate) async fn pay_repeat(&self, delays: &mut Delays) {
+    /// Waits for the next delay, and then pays for the retry of a call that has failed. Cancel safe.
+    pub(crate) async fn pay_retry(&self, delays: &mut Delays) {
         sleep(delays.next()).await;
-        self.budget.pay(Extra::Repeat).await;
+        self.budget.pay(Extra::Retry).await;
     }
 
-    /// Does the same for a call that has to end at `until`. Returns `false` if the repeat cannot be paid in time.
-    async fn pay_repeat_until(&self, delays: &mut Delays, until: Instant) -> bool {
+    /// Does the same for a call that has to end at `until`. Returns `false` if the retry cannot be paid in time.
+    async fn pay_retry_until(&self, delays: &mut Delays, until: Instant) -> bool {
         if Instant::now() >= until {
             return false;
         }
         sleep(delays.next()).await;
-        timeout_at(until, self.budget.pay(Extra::Repeat)).await.is_ok()
+        timeout_at(until, self.budget.pay(Extra::Retry)).await.is_ok()
     }
 
     /// Waits for `patience`, and then pays for the hedge of a call that has no answer. Cancel safe.
@@ -170,7 +170,7 @@ impl Requests {
         })
     }
 
-    /// Repeats calls that do no harm twice, until they succeed. Logs in again if the token has expired. Returns an error
+    /// Retries calls that do no harm twice, until they succeed. Logs in again if the token has expired. Returns an error
     /// if etcd refuses a call or the login for good. The caller limits the time.
     pub(crate) async fn retry<T, F: Future<Output = Result<T, CallError>>>(&self, calls: impl Fn() -> F) -> Result<T> {
         let mut delays = backoff::delays();
@@ -179,7 +179,7 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => self.recover(error).await?,
             };
-            self.pay_repeat(&mut delays).await;
+            self.pay_retry(&mut delays).await;
         }
     }
 
@@ -235,7 +235,7 @@ impl Requests {
                 Verdict::Reauthenticate if Instant::now() < until => self.reauthenticate().await?,
                 _ => return Err(self.failed(error)),
             }
-            let is_paid = self.pay_repeat_until(&mut delays, until).await;
+            let is_paid = self.pay_retry_until(&mut delays, until).await;
             if !is_paid {
                 return Err(self.failed(error));
             }
@@ -270,7 +270,7 @@ impl Requests {
             let is_paid = tokio::select! {
                 biased;
                 Some(reply) = replies.next() => return Ok(reply),
-                is_paid = self.pay_repeat_until(&mut delays, until) => is_paid,
+                is_paid = self.pay_retry_until(&mut delays, until) => is_paid,
             };
             if !is_paid {
                 return Err(self.failed(error));

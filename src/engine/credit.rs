@@ -1,4 +1,4 @@
-//! What is left of a session's budget for hedges and repeats. `client/budget.rs` says how it is earned.
+//! What is left of a session's budget for hedges and retries. `client/budget.rs` says how it is earned.
 
 use std::collections::BTreeSet;
 
@@ -10,24 +10,24 @@ pub(crate) enum Extra {
     /// It is sent beside a request that has no answer yet, because a member may hang.
     Hedge,
     /// It is sent after a request that has failed.
-    Repeat,
+    Retry,
 }
 
 /// How many extra requests may be sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Credit {
     hedges: u32,
-    repeats: u32,
+    retries: u32,
 }
 
 impl Credit {
     /// If one of three members hangs, a request and ten hedges all reach it once in 177,147 times.
-    pub(crate) const FULL: Self = Self { hedges: 10, repeats: 12 };
+    pub(crate) const FULL: Self = Self { hedges: 10, retries: 12 };
 
     pub(crate) fn covers(self, extra: Extra) -> bool {
         match extra {
             Extra::Hedge => self.hedges > 0,
-            Extra::Repeat => self.repeats > 0,
+            Extra::Retry => self.retries > 0,
         }
     }
 
@@ -37,26 +37,26 @@ impl Credit {
         match extra {
             _ if !self.covers(extra) => return false,
             Extra::Hedge => self.hedges -= 1,
-            Extra::Repeat => self.repeats -= 1,
+            Extra::Retry => self.retries -= 1,
         }
         true
     }
 
-    /// Repeats come first, since a caller cannot go on without them.
+    /// Retries come first, since a caller cannot go on without them.
     pub(crate) fn earn(&mut self, requests: u32) {
-        let repeats = requests.min(Self::FULL.repeats - self.repeats);
-        self.repeats += repeats;
-        self.hedges += (requests - repeats).min(Self::FULL.hedges - self.hedges);
+        let retries = requests.min(Self::FULL.retries - self.retries);
+        self.retries += retries;
+        self.hedges += (requests - retries).min(Self::FULL.hedges - self.hedges);
     }
 
-    pub(crate) fn earn_all_repeats(&mut self) {
-        self.repeats = Self::FULL.repeats;
+    pub(crate) fn earn_all_retries(&mut self) {
+        self.retries = Self::FULL.retries;
     }
 
-    /// Leaves no hedge, and two repeats at most.
+    /// Leaves no hedge, and two retries at most.
     pub(crate) fn cut(&mut self) {
         self.hedges = 0;
-        self.repeats = self.repeats.min(2);
+        self.retries = self.retries.min(2);
     }
 }
 
@@ -64,19 +64,19 @@ impl Credit {
 #[derive(Default)]
 pub(super) struct Unpaid {
     hedges: BTreeSet<Key>,
-    repeats: BTreeSet<Key>,
+    retries: BTreeSet<Key>,
 }
 
 impl Unpaid {
     pub(super) fn of(&mut self, extra: Extra) -> &mut BTreeSet<Key> {
         match extra {
             Extra::Hedge => &mut self.hedges,
-            Extra::Repeat => &mut self.repeats,
+            Extra::Retry => &mut self.retries,
         }
     }
 
     /// Returns what time earns first.
     pub(super) fn cheapest(&self) -> Option<Extra> {
-        if self.repeats.is_empty() { self.hedges.first().map(|_| Extra::Hedge) } else { Some(Extra::Repeat) }
+        if self.retries.is_empty() { self.hedges.first().map(|_| Extra::Hedge) } else { Some(Extra::Retry) }
     }
 }

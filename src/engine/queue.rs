@@ -32,7 +32,7 @@ pub(super) struct Context {
     pub(super) fence: Revision,
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
-    /// How many more of them may be hedges or repeats.
+    /// How many more of them may be hedges or retries.
     pub(super) credit: Credit,
     pub(super) unpaid: Unpaid,
     /// A place has entered since the last tick.

@@ -25,7 +25,7 @@ pub(crate) mod code {
     pub(crate) const UNAUTHENTICATED: i32 = 16;
 }
 
-/// What a failed call means for the next one. Whoever forgets the request, or repeats a write that does harm twice, also
+/// What a failed call means for the next one. Whoever forgets the request, or retries a write that does harm twice, also
 /// asks [`is_without_effect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {

@@ -127,7 +127,7 @@ impl QueueHandle {
         Ok(if is_free { Some(self.grant(*claim)) } else { self.not_free() })
     }
 
-    /// Repeats a try during an outage of etcd, for a call with this time limit. At the limit it returns the last error.
+    /// Retries a try during an outage of etcd, for a call with this time limit. At the limit it returns the last error.
     pub(crate) async fn answer_within<T, F>(&self, limit: Duration, ask: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
@@ -140,7 +140,7 @@ impl QueueHandle {
                     Err(error) if error.may_pass() => last_error = error,
                     answer => return answer,
                 }
-                self.session.core().pay_repeat(&mut delays).await;
+                self.session.core().pay_retry(&mut delays).await;
             }
         };
         tokio::select! {

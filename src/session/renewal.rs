@@ -116,7 +116,7 @@ async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
             }
         }
         tokio::select! {
-            () = core.pay_repeat(&mut delays) => {}
+            () = core.pay_retry(&mut delays) => {}
             () = core.closing.cancelled() => return None,
         }
     }

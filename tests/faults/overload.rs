@@ -1,4 +1,4 @@
-//! While etcd is slow, a session does not add to its load with hedges and repeats.
+//! While etcd is slow, a session does not add to its load with hedges and retries.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ async fn a_session_asks_for_no_second_stream_while_the_first_renews_in_time() ->
     while client.get("key", None).await.is_err() {
         refusals_left += 1;
     }
-    // The reads that test the watch stream and their repeats take about 35. A stream that is tried again takes them all.
+    // The reads that test the watch stream and their retries take about 35. A stream that is tried again takes them all.
     assert!(refusals_left >= 150, "{refusals_left} of 200 refusals are left");
     Ok(())
 }
@@ -113,9 +113,9 @@ async fn a_session_has_a_new_lease_soon_after_etcd_is_fast_again() -> TestResult
     Ok(())
 }
 
-/// An answer that takes more than 0.5 s stops the hedges, but not the repeats.
+/// An answer that takes more than 0.5 s stops the hedges, but not the retries.
 #[tokio::test(start_paused = true)]
-async fn repeats_take_no_more_round_trips_on_a_slow_link() -> TestResult {
+async fn retries_take_no_more_round_trips_on_a_slow_link() -> TestResult {
     for round_trip in [480, 600].map(Duration::from_millis) {
         let etcd = FakeEtcd::new();
         let session = etcd.session(Duration::from_secs(120)).await?;

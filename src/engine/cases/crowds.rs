@@ -51,7 +51,7 @@ fn a_probe_that_is_refused_is_split() {
 }
 
 #[test]
-fn hedges_and_repeats_wait_for_credit() {
+fn hedges_and_retries_wait_for_credit() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
     play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Tick(0)]);
     assert_eq!(sent(&world).len(), 1);
@@ -60,7 +60,7 @@ fn hedges_and_repeats_wait_for_credit() {
 }
 
 #[test]
-fn a_read_is_neither_hedged_nor_repeated_without_credit() {
+fn a_read_is_neither_hedged_nor_retried_without_credit() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Break(1), Mend(1), Spend(1)]);
     play(&mut world, &[Tick(1); 50]);
@@ -71,7 +71,7 @@ fn a_read_is_neither_hedged_nor_repeated_without_credit() {
     assert_eq!(sent(&world).len(), 1);
 }
 
-/// Neither the repeat of the place's own request nor that of the deletion keeps the key in the queue.
+/// Neither the retry of the place's own request nor that of the deletion keeps the key in the queue.
 #[test]
 fn a_deletion_needs_no_credit() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));

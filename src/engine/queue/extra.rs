@@ -1,4 +1,4 @@
-//! Hedged requests and repeats, which the session pays from its budget.
+//! Hedged requests and retries, which the session pays from its budget.
 //!
 //! 1. A request that the credit does not cover stays due. It is sent when there is credit, if it is still needed then.
 //! 2. A deletion costs nothing, and waits for no request that is not on its way.
@@ -68,8 +68,8 @@ impl Queue {
     }
 
     /// Pays for the next request of a place if its last one has failed. Returns whether the request may be sent.
-    pub(super) fn pay_repeat(&self, context: &mut Context, id: PlaceId) -> bool {
-        self.places[&id].failures == 0 || self.pay(context, Extra::Repeat)
+    pub(super) fn pay_retry(&self, context: &mut Context, id: PlaceId) -> bool {
+        self.places[&id].failures == 0 || self.pay(context, Extra::Retry)
     }
 
     fn pay(&self, context: &mut Context, extra: Extra) -> bool {

@@ -124,7 +124,7 @@ impl World {
             if self.living_lease(s).is_none() {
                 events.push(Event::Renew(s));
             }
-            if !session.credit.covers(Extra::Hedge) || !session.credit.covers(Extra::Repeat) {
+            if !session.credit.covers(Extra::Hedge) || !session.credit.covers(Extra::Retry) {
                 events.push(Event::Earn(s));
             }
             if session.engine.as_ref().is_some_and(Engine::needs_tick) {

@@ -2,7 +2,7 @@
 //!
 //! 1. Each call has a task. So it goes on whatever its caller does.
 //! 2. No request is dropped before its time limit, because a connection ends after some 1,000 unwanted answers.
-//! 3. The engine repeats a request as soon as it hears of a failure. So the delay between retries comes before that.
+//! 3. The engine retries a request as soon as it hears of a failure. So the delay between retries comes before that.
 //!    The engine itself waits for the budget.
 
 use std::sync::Arc;
