@@ -14,7 +14,7 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
-//! | `queue/extra.rs`, [`credit`] | When is a request hedged or retried? |
+//! | `queue/retry.rs`, [`credit`] | When is a request hedged or retried? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 //! | [`batch`] | Which requests share a transaction? |
 
@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 
-use self::credit::{Credit, Extra};
+use self::credit::{Credit, RetryKind};
 use self::line::Absence;
 use self::messages::{EngineConfig, HandOver, Notice, Output, PlaceId, Reply, Request, Wish};
 use self::queue::{Context, Queue};
@@ -183,7 +183,7 @@ impl Engine {
     }
 
     /// Returns what waits for credit. The owner [settles](Self::settle) when the credit covers it.
-    pub(crate) fn unpaid(&self) -> Option<Extra> {
+    pub(crate) fn unpaid(&self) -> Option<RetryKind> {
         self.context.unpaid.cheapest()
     }
 
@@ -201,9 +201,9 @@ impl Engine {
     /// Draws all conclusions from what was reported, and returns what to do. Pays hedges and retries from `credit`.
     pub(crate) fn settle(&mut self, credit: &mut Credit) -> Vec<Output> {
         self.context.credit = *credit;
-        for extra in [Extra::Retry, Extra::Hedge] {
-            while self.context.credit.covers(extra)
-                && let Some(prefix) = self.context.unpaid.of(extra).pop_first()
+        for kind in [RetryKind::Retry, RetryKind::Hedge] {
+            while self.context.credit.covers(kind)
+                && let Some(prefix) = self.context.unpaid.of(kind).pop_first()
             {
                 self.settle_queue(prefix);
             }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::engine::credit::{Credit, Extra};
+use crate::engine::credit::{Credit, RetryKind};
 use crate::error::CallError;
 use crate::sync::lock;
 
@@ -93,10 +93,10 @@ impl Budget {
     }
 
     /// Waits until there is credit for a request, and pays for it. Cancel safe.
-    pub(crate) async fn pay(&self, extra: Extra) {
+    pub(crate) async fn pay(&self, kind: RetryKind) {
         loop {
-            self.covers(extra).await;
-            let is_paid = self.with_credit(|credit| credit.pay(extra));
+            self.covers(kind).await;
+            let is_paid = self.with_credit(|credit| credit.pay(kind));
             if is_paid {
                 return;
             }
@@ -104,10 +104,10 @@ impl Budget {
     }
 
     /// Completes when there is credit for a request. Cancel safe.
-    pub(crate) async fn covers(&self, extra: Extra) {
+    pub(crate) async fn covers(&self, kind: RetryKind) {
         loop {
             let earned = self.earned.notified();
-            if self.with_credit(|credit| credit.covers(extra)) {
+            if self.with_credit(|credit| credit.covers(kind)) {
                 return;
             }
             let Balance { begun, period, .. } = *lock(&self.balance);
@@ -135,8 +135,8 @@ mod tests {
     const LATE: Duration = Duration::from_secs(1);
 
     /// Spends all that there is, and returns how many requests that was.
-    fn spend(budget: &Budget, extra: Extra) -> usize {
-        std::iter::from_fn(|| budget.with_credit(|credit| credit.pay(extra)).then_some(())).count()
+    fn spend(budget: &Budget, kind: RetryKind) -> usize {
+        std::iter::from_fn(|| budget.with_credit(|credit| credit.pay(kind)).then_some(())).count()
     }
 
     fn failure(status: Status) -> Result<(), CallError> {
@@ -163,8 +163,8 @@ mod tests {
             let budget = Budget::new(PERIOD);
             for expected in [after_full, after_empty] {
                 call(&budget, takes, &outcome).await;
-                let hedges = spend(&budget, Extra::Hedge);
-                assert_eq!((hedges, spend(&budget, Extra::Retry)), expected, "{outcome:?} after {takes:?}");
+                let hedges = spend(&budget, RetryKind::Hedge);
+                assert_eq!((hedges, spend(&budget, RetryKind::Retry)), expected, "{outcome:?} after {takes:?}");
             }
         }
     }
@@ -175,7 +175,7 @@ mod tests {
         let budget = Budget::new(PERIOD);
         for late in [Ok(()), Err(CallError::TimedOut)] {
             tokio::join!(call(&budget, PERIOD, &late), call(&budget, PROMPT, &Ok(())));
-            assert_eq!(spend(&budget, Extra::Hedge), 10);
+            assert_eq!(spend(&budget, RetryKind::Hedge), 10);
         }
     }
 
@@ -185,8 +185,8 @@ mod tests {
         call(&budget, PERIOD, &Err(CallError::TimedOut)).await;
         let begun = Instant::now();
         for _ in 0..12 {
-            budget.pay(Extra::Retry).await;
-            assert_eq!(spend(&budget, Extra::Hedge), 0);
+            budget.pay(RetryKind::Retry).await;
+            assert_eq!(spend(&budget, RetryKind::Hedge), 0);
         }
         assert_eq!(begun.elapsed(), 10 * PERIOD, "two retries were left");
     }
@@ -195,17 +195,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn another_hedge_follows_soon_if_nothing_shows_that_etcd_is_slow() {
         let budget = Budget::new(PERIOD);
-        spend(&budget, Extra::Hedge);
+        spend(&budget, RetryKind::Hedge);
         let begun = Instant::now();
-        budget.pay(Extra::Hedge).await;
+        budget.pay(RetryKind::Hedge).await;
         assert_eq!(begun.elapsed(), PROMPT);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_ends_the_wait_at_once() {
         let budget = Budget::new(PERIOD);
-        spend(&budget, Extra::Hedge);
-        let mut hedge = Box::pin(budget.pay(Extra::Hedge));
+        spend(&budget, RetryKind::Hedge);
+        let mut hedge = Box::pin(budget.pay(RetryKind::Hedge));
         assert_eq!((&mut hedge).now_or_never(), None);
         budget.count(Instant::now(), &Ok(()));
         assert_eq!(hedge.now_or_never(), Some(()));
@@ -216,8 +216,8 @@ mod tests {
     async fn an_idle_session_gets_its_budget_back_and_no_more() {
         let budget = Budget::new(PERIOD);
         budget.stop_hedges();
-        assert_eq!(spend(&budget, Extra::Hedge), 0);
+        assert_eq!(spend(&budget, RetryKind::Hedge), 0);
         sleep(PERIOD * 1_000).await;
-        assert_eq!(spend(&budget, Extra::Hedge), 10);
+        assert_eq!(spend(&budget, RetryKind::Hedge), 10);
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::budget::Budget;
 use super::kv::Kv;
 use crate::backoff::{self, Delays};
-use crate::engine::credit::Extra;
+use crate::engine::credit::RetryKind;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
 use crate::sync::lock;
 use crate::transport::Transport;
@@ -111,7 +111,7 @@ impl Requests {
     /// Waits for the next delay, and then pays for the retry of a call that has failed. Cancel safe.
     pub(crate) async fn pay_retry(&self, delays: &mut Delays) {
         sleep(delays.next()).await;
-        self.budget.pay(Extra::Retry).await;
+        self.budget.pay(RetryKind::Retry).await;
     }
 
     /// Does the same for a call that has to end at `until`. Returns `false` if the retry cannot be paid in time.
@@ -120,13 +120,13 @@ impl Requests {
             return false;
         }
         sleep(delays.next()).await;
-        timeout_at(until, self.budget.pay(Extra::Retry)).await.is_ok()
+        timeout_at(until, self.budget.pay(RetryKind::Retry)).await.is_ok()
     }
 
     /// Waits for `patience`, and then pays for the hedge of a call that has no answer. Cancel safe.
     pub(crate) async fn pay_hedge(&self, patience: Duration) {
         sleep(patience).await;
-        self.budget.pay(Extra::Hedge).await;
+        self.budget.pay(RetryKind::Hedge).await;
     }
 
     /// Returns the error that the user sees for a call that failed. It names the endpoints.

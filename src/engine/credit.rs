@@ -6,7 +6,7 @@ use crate::name::Key;
 
 /// A request that would not be sent if etcd answered every request at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Extra {
+pub(crate) enum RetryKind {
     /// It is sent beside a request that has no answer yet, because a member may hang.
     Hedge,
     /// It is sent after a request that has failed.
@@ -24,20 +24,20 @@ impl Credit {
     /// If one of three members hangs, a request and ten hedges all reach it once in 177,147 times.
     pub(crate) const FULL: Self = Self { hedges: 10, retries: 12 };
 
-    pub(crate) fn covers(self, extra: Extra) -> bool {
-        match extra {
-            Extra::Hedge => self.hedges > 0,
-            Extra::Retry => self.retries > 0,
+    pub(crate) fn covers(self, kind: RetryKind) -> bool {
+        match kind {
+            RetryKind::Hedge => self.hedges > 0,
+            RetryKind::Retry => self.retries > 0,
         }
     }
 
     /// Pays for a request, if the credit covers it.
     #[must_use = "the request may only be sent if it is paid"]
-    pub(crate) fn pay(&mut self, extra: Extra) -> bool {
-        match extra {
-            _ if !self.covers(extra) => return false,
-            Extra::Hedge => self.hedges -= 1,
-            Extra::Retry => self.retries -= 1,
+    pub(crate) fn pay(&mut self, kind: RetryKind) -> bool {
+        match kind {
+            _ if !self.covers(kind) => return false,
+            RetryKind::Hedge => self.hedges -= 1,
+            RetryKind::Retry => self.retries -= 1,
         }
         true
     }
@@ -68,15 +68,15 @@ pub(super) struct Unpaid {
 }
 
 impl Unpaid {
-    pub(super) fn of(&mut self, extra: Extra) -> &mut BTreeSet<Key> {
-        match extra {
-            Extra::Hedge => &mut self.hedges,
-            Extra::Retry => &mut self.retries,
+    pub(super) fn of(&mut self, kind: RetryKind) -> &mut BTreeSet<Key> {
+        match kind {
+            RetryKind::Hedge => &mut self.hedges,
+            RetryKind::Retry => &mut self.retries,
         }
     }
 
     /// Returns what time earns first.
-    pub(super) fn cheapest(&self) -> Option<Extra> {
-        if self.retries.is_empty() { self.hedges.first().map(|_| Extra::Hedge) } else { Some(Extra::Retry) }
+    pub(super) fn cheapest(&self) -> Option<RetryKind> {
+        if self.retries.is_empty() { self.hedges.first().map(|_| RetryKind::Hedge) } else { Some(RetryKind::Retry) }
     }
 }

@@ -5,10 +5,10 @@
 //! 3. A place has at most one request on its way, and the queue at most one read for all places.
 
 mod enter;
-mod extra;
 mod learn;
 mod leave;
 mod long;
+mod retry;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};

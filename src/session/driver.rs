@@ -372,7 +372,7 @@ pub(super) async fn run(core: Arc<Core>) {
         let unpaid = core.driver_state().unpaid;
         tokio::select! {
             () = core.closing() => return,
-            Some(()) = OptionFuture::from(unpaid.map(|extra| core.budget.covers(extra))) => {
+            Some(()) = OptionFuture::from(unpaid.map(|kind| core.budget.covers(kind))) => {
                 core.report(|_| ());
             }
             () = core.driver.wake.notified() => {}

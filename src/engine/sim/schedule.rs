@@ -8,7 +8,7 @@ use super::plan::Fault;
 use super::stream::StreamState;
 use super::world::World;
 use crate::engine::Engine;
-use crate::engine::credit::Extra;
+use crate::engine::credit::RetryKind;
 use crate::engine::messages::{Failure, HandOver, WaitMode};
 
 /// For so many steps things may go wrong.
@@ -124,7 +124,7 @@ impl World {
             if self.living_lease(s).is_none() {
                 events.push(Event::Renew(s));
             }
-            if !session.credit.covers(Extra::Hedge) || !session.credit.covers(Extra::Retry) {
+            if !session.credit.covers(RetryKind::Hedge) || !session.credit.covers(RetryKind::Retry) {
                 events.push(Event::Earn(s));
             }
             if session.engine.as_ref().is_some_and(Engine::needs_tick) {

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
-use crate::engine::credit::Extra;
+use crate::engine::credit::RetryKind;
 use crate::engine::messages::{HandOver, Limits, PlaceId, Request};
 use crate::error::Loss;
 use crate::name::Key;
@@ -48,7 +48,7 @@ pub(crate) struct DriverState {
     /// The task will tick without being woken.
     pub(crate) is_ticking: bool,
     /// The task waits for credit for this.
-    pub(crate) unpaid: Option<Extra>,
+    pub(crate) unpaid: Option<RetryKind>,
     /// The keys that were left when the session was closed, and when they expire.
     pub(crate) orphans: Option<(Vec<Key>, Moment)>,
 }

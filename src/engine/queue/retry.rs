@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{Context, PendingRead, Queue, Sent};
-use crate::engine::credit::Extra;
+use crate::engine::credit::RetryKind;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 
 /// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK): after 0.3, 0.6, 1.2 and 2.4 s.
@@ -48,7 +48,7 @@ impl Queue {
 
     pub(super) fn send_hedges(&mut self, context: &mut Context) {
         while let Some(&id) = self.overdue.first() {
-            let is_paid = self.pay(context, Extra::Hedge);
+            let is_paid = self.pay(context, RetryKind::Hedge);
             if !is_paid {
                 return;
             }
@@ -69,13 +69,13 @@ impl Queue {
 
     /// Pays for the next request of a place if its last one has failed. Returns whether the request may be sent.
     pub(super) fn pay_retry(&self, context: &mut Context, id: PlaceId) -> bool {
-        self.places[&id].failures == 0 || self.pay(context, Extra::Retry)
+        self.places[&id].failures == 0 || self.pay(context, RetryKind::Retry)
     }
 
-    fn pay(&self, context: &mut Context, extra: Extra) -> bool {
-        let is_paid = context.credit.pay(extra);
+    fn pay(&self, context: &mut Context, kind: RetryKind) -> bool {
+        let is_paid = context.credit.pay(kind);
         if !is_paid {
-            context.unpaid.of(extra).insert(self.prefix.clone());
+            context.unpaid.of(kind).insert(self.prefix.clone());
         }
         is_paid
     }
