@@ -14,17 +14,17 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
-//! | `queue/retry.rs`, [`credit`] | When is a request hedged or retried? |
+//! | `queue/retry.rs`, [`retry_tokens`] | When is a request hedged or retried? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 //! | [`batch`] | Which requests share a transaction? |
 
 pub(crate) mod batch;
 #[cfg(all(test, feature = "fake"))]
 mod cases;
-pub(crate) mod credit;
 mod line;
 pub(crate) mod messages;
 mod queue;
+pub(crate) mod retry_tokens;
 pub(crate) mod rule;
 #[cfg(all(test, feature = "fake"))]
 mod sim;
@@ -35,10 +35,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 
-use self::credit::{Credit, RetryKind};
 use self::line::Absence;
 use self::messages::{EngineConfig, HandOver, Notice, Output, PlaceId, Reply, Request, Wish};
 use self::queue::{Context, Queue};
+use self::retry_tokens::{RetryKind, RetryTokens};
 use crate::name::{Key, KeyNumbers, Revision};
 
 /// The places under one lease. A session that loses its lease [ends](Self::end) its engine, and begins another.
@@ -52,8 +52,8 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///      [`return_permit`](Self::return_permit) before;
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
 ///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
-/// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is credit for what is
-///    [unpaid](Self::unpaid).
+/// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is a retry token for what is
+///    [throttled](Self::throttled).
 /// 3. It does what `settle` returns, in that order.
 pub(crate) struct Engine {
     context: Context,
@@ -182,9 +182,9 @@ impl Engine {
         !self.awaiting_tick.is_empty()
     }
 
-    /// Returns what waits for credit. The owner [settles](Self::settle) when the credit covers it.
-    pub(crate) fn unpaid(&self) -> Option<RetryKind> {
-        self.context.unpaid.cheapest()
+    /// Returns what waits for a retry token. The owner [settles](Self::settle) when there is one.
+    pub(crate) fn throttled(&self) -> Option<RetryKind> {
+        self.context.throttled.first_refilled()
     }
 
     /// Watches the keys that are not young any more, hedges slow reads, and forgets the queues without places.
@@ -198,12 +198,12 @@ impl Engine {
         }
     }
 
-    /// Draws all conclusions from what was reported, and returns what to do. Pays hedges and retries from `credit`.
-    pub(crate) fn settle(&mut self, credit: &mut Credit) -> Vec<Output> {
-        self.context.credit = *credit;
+    /// Draws all conclusions from what was reported, and returns what to do. Hedges and retries spend `retry_tokens`.
+    pub(crate) fn settle(&mut self, retry_tokens: &mut RetryTokens) -> Vec<Output> {
+        self.context.retry_tokens = *retry_tokens;
         for kind in [RetryKind::Retry, RetryKind::Hedge] {
-            while self.context.credit.covers(kind)
-                && let Some(prefix) = self.context.unpaid.of(kind).pop_first()
+            while self.context.retry_tokens.allows(kind)
+                && let Some(prefix) = self.context.throttled.of(kind).pop_first()
             {
                 self.settle_queue(prefix);
             }
@@ -220,7 +220,7 @@ impl Engine {
         while let Some(prefix) = self.changed.pop() {
             self.settle_queue(prefix);
         }
-        *credit = self.context.credit;
+        *retry_tokens = self.context.retry_tokens;
         take(&mut self.context.outputs)
     }
 

@@ -245,7 +245,7 @@ impl NumberPool {
                 Ok(Some(number)) => return Ok(number),
                 Err(error) if error.is_final() => return Err(error),
                 Ok(None) => sleep(delays.next()).await,
-                Err(_) => session.core().pay_retry(&mut delays).await,
+                Err(_) => session.core().acquire_retry(&mut delays).await,
             }
             pool.read_again();
         }

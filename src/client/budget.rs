@@ -1,11 +1,11 @@
-//! One budget for all hedged requests and retries of a session's requests, so that an overload of etcd ends by itself.
+//! One budget for all hedged requests and retries of a session, so that an overload of etcd ends by itself.
 //!
-//! 1. Each hedge and each retry spends one unit of [`Credit`], and waits while there is none.
-//! 2. Each answer earns all retries. A prompt one earns the hedges, too. So a member that hangs is got round as long as
+//! 1. Each hedge and each retry acquires one of the [`RetryTokens`], and waits while there is none.
+//! 2. Each answer refills the tokens for retries. A prompt one refills those for hedges, too. So a member that hangs is got round as long as
 //!    another one answers.
 //! 3. If a call is late, and no other has ended promptly meanwhile, all of etcd is slow. Hedges would only add to its load,
 //!    so they stop.
-//! 4. Time earns one unit in each period. While etcd is slow, a period is as long as the time limit of a call. So a session
+//! 4. Time refills one token in each period. While etcd is slow, a period is as long as the time limit of a call. So a session
 //!    then has about one extra request on its way, and learns from it when etcd is back.
 //! 5. First tries, deletions, and the streams for renewals and watches do not use the budget.
 
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::engine::credit::{Credit, RetryKind};
+use crate::engine::retry_tokens::{RetryKind, RetryTokens};
 use crate::error::CallError;
 use crate::sync::lock;
 
@@ -28,12 +28,12 @@ pub(crate) struct Budget {
     balance: Mutex<Balance>,
     /// The period while etcd is slow.
     slow_period: Duration,
-    earned: Notify,
+    refilled: Notify,
 }
 
 #[derive(Debug)]
 struct Balance {
-    credit: Credit,
+    tokens: RetryTokens,
     period: Duration,
     /// When the present period began.
     begun: Instant,
@@ -44,26 +44,26 @@ struct Balance {
 impl Balance {
     fn full() -> Self {
         let now = Instant::now();
-        Self { credit: Credit::FULL, period: PROMPT, begun: now, filled: now }
+        Self { tokens: RetryTokens::FULL, period: PROMPT, begun: now, filled: now }
     }
 
-    /// Adds the credit for the periods that have passed.
+    /// Refills the tokens for the periods that have passed.
     fn update(&mut self) {
         let periods = self.begun.elapsed().div_duration_f64(self.period) as u32;
-        self.credit.earn(periods);
+        self.tokens.refill(periods);
         self.begun += self.period * periods;
     }
 
     fn stop_hedges(&mut self, period: Duration) {
         self.update();
-        self.credit.cut();
+        self.tokens.cut();
         self.period = period;
     }
 }
 
 impl Budget {
     pub(super) fn new(slow_period: Duration) -> Self {
-        Self { balance: Mutex::new(Balance::full()), slow_period, earned: Notify::new() }
+        Self { balance: Mutex::new(Balance::full()), slow_period, refilled: Notify::new() }
     }
 
     /// Accounts for the end of a call.
@@ -81,10 +81,10 @@ impl Budget {
             balance.stop_hedges(self.slow_period);
         }
         if outcome.is_ok() {
-            balance.credit.earn_all_retries();
+            balance.tokens.refill_all_retries();
         }
         drop(balance);
-        self.earned.notify_waiters();
+        self.refilled.notify_waiters();
     }
 
     /// Accounts for another sign that etcd is slow.
@@ -92,34 +92,34 @@ impl Budget {
         lock(&self.balance).stop_hedges(self.slow_period);
     }
 
-    /// Waits until there is credit for a request, and pays for it. Cancel safe.
-    pub(crate) async fn pay(&self, kind: RetryKind) {
+    /// Waits until there is a token for a request, and takes it. Cancel safe.
+    pub(crate) async fn acquire(&self, kind: RetryKind) {
         loop {
-            self.covers(kind).await;
-            let is_paid = self.with_credit(|credit| credit.pay(kind));
-            if is_paid {
+            self.until_allowed(kind).await;
+            let has_token = self.with_tokens(|tokens| tokens.try_acquire(kind));
+            if has_token {
                 return;
             }
         }
     }
 
-    /// Completes when there is credit for a request. Cancel safe.
-    pub(crate) async fn covers(&self, kind: RetryKind) {
+    /// Completes when there is a token for a request. Cancel safe.
+    pub(crate) async fn until_allowed(&self, kind: RetryKind) {
         loop {
-            let earned = self.earned.notified();
-            if self.with_credit(|credit| credit.covers(kind)) {
+            let refilled = self.refilled.notified();
+            if self.with_tokens(|tokens| tokens.allows(kind)) {
                 return;
             }
             let Balance { begun, period, .. } = *lock(&self.balance);
-            let _ = timeout_at(begun + period, earned).await;
+            let _ = timeout_at(begun + period, refilled).await;
         }
     }
 
-    /// Lets `spend` pay from the present credit, without waiting.
-    pub(crate) fn with_credit<T>(&self, spend: impl FnOnce(&mut Credit) -> T) -> T {
+    /// Lets `spend` take from the present tokens, without waiting.
+    pub(crate) fn with_tokens<T>(&self, spend: impl FnOnce(&mut RetryTokens) -> T) -> T {
         let mut balance = lock(&self.balance);
         balance.update();
-        spend(&mut balance.credit)
+        spend(&mut balance.tokens)
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
 
     /// Spends all that there is, and returns how many requests that was.
     fn spend(budget: &Budget, kind: RetryKind) -> usize {
-        std::iter::from_fn(|| budget.with_credit(|credit| credit.pay(kind)).then_some(())).count()
+        std::iter::from_fn(|| budget.with_tokens(|tokens| tokens.try_acquire(kind)).then_some(())).count()
     }
 
     fn failure(status: Status) -> Result<(), CallError> {
@@ -185,7 +185,7 @@ mod tests {
         call(&budget, PERIOD, &Err(CallError::TimedOut)).await;
         let begun = Instant::now();
         for _ in 0..12 {
-            budget.pay(RetryKind::Retry).await;
+            budget.acquire(RetryKind::Retry).await;
             assert_eq!(spend(&budget, RetryKind::Hedge), 0);
         }
         assert_eq!(begun.elapsed(), 10 * PERIOD, "two retries were left");
@@ -197,7 +197,7 @@ mod tests {
         let budget = Budget::new(PERIOD);
         spend(&budget, RetryKind::Hedge);
         let begun = Instant::now();
-        budget.pay(RetryKind::Hedge).await;
+        budget.acquire(RetryKind::Hedge).await;
         assert_eq!(begun.elapsed(), PROMPT);
     }
 
@@ -205,7 +205,7 @@ mod tests {
     async fn an_answer_ends_the_wait_at_once() {
         let budget = Budget::new(PERIOD);
         spend(&budget, RetryKind::Hedge);
-        let mut hedge = Box::pin(budget.pay(RetryKind::Hedge));
+        let mut hedge = Box::pin(budget.acquire(RetryKind::Hedge));
         assert_eq!((&mut hedge).now_or_never(), None);
         budget.count(Instant::now(), &Ok(()));
         assert_eq!(hedge.now_or_never(), Some(()));

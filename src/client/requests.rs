@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::budget::Budget;
 use super::kv::Kv;
 use crate::backoff::{self, Delays};
-use crate::engine::credit::RetryKind;
+use crate::engine::retry_tokens::RetryKind;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
 use crate::sync::lock;
 use crate::transport::Transport;
@@ -108,25 +108,25 @@ impl Requests {
         }
     }
 
-    /// Waits for the next delay, and then pays for the retry of a call that has failed. Cancel safe.
-    pub(crate) async fn pay_retry(&self, delays: &mut Delays) {
+    /// Waits for the next delay, and then acquires a retry token for a call that has failed. Cancel safe.
+    pub(crate) async fn acquire_retry(&self, delays: &mut Delays) {
         sleep(delays.next()).await;
-        self.budget.pay(RetryKind::Retry).await;
+        self.budget.acquire(RetryKind::Retry).await;
     }
 
-    /// Does the same for a call that has to end at `until`. Returns `false` if the retry cannot be paid in time.
-    async fn pay_retry_until(&self, delays: &mut Delays, until: Instant) -> bool {
+    /// Does the same for a call that has to end at `until`. Returns `false` if none comes in time.
+    async fn acquire_retry_until(&self, delays: &mut Delays, until: Instant) -> bool {
         if Instant::now() >= until {
             return false;
         }
         sleep(delays.next()).await;
-        timeout_at(until, self.budget.pay(RetryKind::Retry)).await.is_ok()
+        timeout_at(until, self.budget.acquire(RetryKind::Retry)).await.is_ok()
     }
 
-    /// Waits for `patience`, and then pays for the hedge of a call that has no answer. Cancel safe.
-    pub(crate) async fn pay_hedge(&self, patience: Duration) {
+    /// Waits for `patience`, and then acquires a retry token to hedge a call that has no answer. Cancel safe.
+    pub(crate) async fn acquire_hedge(&self, patience: Duration) {
         sleep(patience).await;
-        self.budget.pay(RetryKind::Hedge).await;
+        self.budget.acquire(RetryKind::Hedge).await;
     }
 
     /// Returns the error that the user sees for a call that failed. It names the endpoints.
@@ -179,7 +179,7 @@ impl Requests {
                 Ok(reply) => return Ok(reply),
                 Err(error) => self.recover(error).await?,
             };
-            self.pay_retry(&mut delays).await;
+            self.acquire_retry(&mut delays).await;
         }
     }
 
@@ -235,8 +235,8 @@ impl Requests {
                 Verdict::Reauthenticate if Instant::now() < until => self.reauthenticate().await?,
                 _ => return Err(self.failed(error)),
             }
-            let is_paid = self.pay_retry_until(&mut delays, until).await;
-            if !is_paid {
+            let has_token = self.acquire_retry_until(&mut delays, until).await;
+            if !has_token {
                 return Err(self.failed(error));
             }
         }
@@ -259,7 +259,7 @@ impl Requests {
             let answer = tokio::select! {
                 biased;
                 answer = answers.select_next_some() => answer,
-                () = self.pay_hedge(patience) => continue,
+                () = self.acquire_hedge(patience) => continue,
             };
             let error = match answer {
                 Ok(reply) => return Ok(reply),
@@ -267,12 +267,12 @@ impl Requests {
             };
             // Another request may still be answered.
             let mut replies = answers.by_ref().filter_map(|answer| ready(answer.ok()));
-            let is_paid = tokio::select! {
+            let has_token = tokio::select! {
                 biased;
                 Some(reply) = replies.next() => return Ok(reply),
-                is_paid = self.pay_retry_until(&mut delays, until) => is_paid,
+                has_token = self.acquire_retry_until(&mut delays, until) => has_token,
             };
-            if !is_paid {
+            if !has_token {
                 return Err(self.failed(error));
             }
         }

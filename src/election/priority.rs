@@ -148,7 +148,7 @@ impl Preference {
                 logged = said;
                 tracing::warn!(name = queue.as_str(), %error, "the leader cannot hand over to a higher priority");
             }
-            queue.session().core().pay_retry(&mut delays).await;
+            queue.session().core().acquire_retry(&mut delays).await;
         }
     }
 

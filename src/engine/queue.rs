@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use super::credit::{Credit, Unpaid};
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
+use super::retry_tokens::{RetryTokens, Throttled};
 use super::rule::{Lane, PerLane, Rule};
 use crate::error::Loss;
 use crate::name::{Key, KeyNumbers, Name, Revision};
@@ -33,8 +33,8 @@ pub(super) struct Context {
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
     /// How many more of them may be hedges or retries.
-    pub(super) credit: Credit,
-    pub(super) unpaid: Unpaid,
+    pub(super) retry_tokens: RetryTokens,
+    pub(super) throttled: Throttled,
     /// A place has entered since the last tick.
     pub(super) is_busy: bool,
     /// etcd allows enough operations in a transaction for a sample, as far as is known.
@@ -218,8 +218,8 @@ impl Context {
             in_flight_permits: config.limits.in_flight_permits,
             config: Arc::new(config),
             fence: 0,
-            credit: Credit::default(),
-            unpaid: Unpaid::default(),
+            retry_tokens: RetryTokens::default(),
+            throttled: Throttled::default(),
             is_busy: false,
             may_sample: true,
             outputs: Vec::new(),

@@ -140,7 +140,7 @@ impl QueueHandle {
                     Err(error) if error.may_pass() => last_error = error,
                     answer => return answer,
                 }
-                self.session.core().pay_retry(&mut delays).await;
+                self.session.core().acquire_retry(&mut delays).await;
             }
         };
         tokio::select! {

@@ -149,7 +149,7 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     let mut delays = backoff::delays();
     loop {
         match request().await {
-            Err(error) if error.may_pass() => core.pay_retry(&mut delays).await,
+            Err(error) if error.may_pass() => core.acquire_retry(&mut delays).await,
             answer => return answer,
         }
     }
@@ -182,7 +182,7 @@ impl Drop for PendingRecord<'_> {
                     let found = loop {
                         match core.read(|mut kv| async move { kv.get(record.as_str(), None).await }).await {
                             Ok(found) => break found,
-                            Err(_) => core.pay_retry(&mut delays).await,
+                            Err(_) => core.acquire_retry(&mut delays).await,
                         }
                     };
                     if found.kvs().iter().any(|record| lease_of(record) == lease) {

@@ -229,7 +229,7 @@ impl Core {
         running.lease.learn_fence(running.engine.fence());
         // To obey can give the engine a new input: a watch that is still open begins at once.
         loop {
-            let outputs = self.budget.with_credit(|credit| running.engine.settle(credit));
+            let outputs = self.budget.with_tokens(|retry_tokens| running.engine.settle(retry_tokens));
             if outputs.is_empty() {
                 return;
             }
@@ -350,29 +350,29 @@ impl Watcher for Core {
     }
 }
 
-/// Has the ticker woken if the engine needs a tick or credit, and the ticker does not know that yet.
+/// Has the ticker woken if the engine needs a tick or a retry token, and the ticker does not know that yet.
 fn plan_tick(state: &mut DriverState, deferred: &mut Deferred) {
     let needs_tick = state.running.as_ref().is_some_and(RunningEngine::needs_tick);
     if needs_tick && !state.is_ticking {
         state.is_ticking = true;
         deferred.wakes_ticker = true;
     }
-    let unpaid = state.running.as_ref().and_then(|running| running.engine.unpaid());
-    if unpaid != state.unpaid {
-        state.unpaid = unpaid;
+    let throttled = state.running.as_ref().and_then(|running| running.engine.throttled());
+    if throttled != state.throttled {
+        state.throttled = throttled;
         deferred.wakes_ticker = true;
     }
 }
 
-/// The ticker: it ticks and waits for credit, until the session closes.
+/// The ticker: it ticks and waits for retry tokens, until the session closes.
 pub(super) async fn run(core: Arc<Core>) {
     let mut timer = pin!(sleep(TICK));
     let mut is_set = false;
     loop {
-        let unpaid = core.driver_state().unpaid;
+        let throttled = core.driver_state().throttled;
         tokio::select! {
             () = core.closing() => return,
-            Some(()) = OptionFuture::from(unpaid.map(|kind| core.budget.covers(kind))) => {
+            Some(()) = OptionFuture::from(throttled.map(|kind| core.budget.until_allowed(kind))) => {
                 core.report(|_| ());
             }
             () = core.driver.wake.notified() => {}

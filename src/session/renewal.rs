@@ -116,7 +116,7 @@ async fn grant(renewer: &Renewer) -> Option<Arc<Lease>> {
             }
         }
         tokio::select! {
-            () = core.pay_retry(&mut delays) => {}
+            () = core.acquire_retry(&mut delays) => {}
             () = core.closing.cancelled() => return None,
         }
     }
@@ -223,7 +223,7 @@ impl Renewer {
                 biased;
                 task = answers.select_next_some() => task,
                 () = sleep_until(until) => break,
-                () = self.requests.pay_hedge(patience) => continue,
+                () = self.requests.acquire_hedge(patience) => continue,
             };
             // The task fails only if the runtime shuts down.
             let Ok(answer) = task else { return Err(Error::Closed) };

@@ -32,14 +32,14 @@ async fn slow_answers_bring_about_ten_hedges_and_then_none() -> TestResult {
         .await;
         let mut before = world.quiet_requests().await;
         detour.link.set(Mode::LateAnswers(SLOW));
-        // The hedges that the budget has, and the time that pays for one more.
+        // The hedges that the budget has, and the time that refills one more.
         for (hedges, period) in [(10, Duration::from_millis(500)), (0, Duration::from_secs(5))] {
             let begun = Instant::now();
             try_join_all((0..50).map(|_| mutex.queue())).await?;
-            let earned = begun.elapsed().div_duration_f64(period).ceil() as u64;
+            let refilled = begun.elapsed().div_duration_f64(period).ceil() as u64;
             let after = world.requests().await;
             let sent = after.since(before).reads - 50;
-            assert!((hedges..=hedges + earned).contains(&sent), "{sent} hedges");
+            assert!((hedges..=hedges + refilled).contains(&sent), "{sent} hedges");
             before = after;
         }
         detour.link.set(Mode::Pass);
@@ -157,7 +157,7 @@ async fn all_waiters_go_on_soon_after_a_long_silence() -> TestResult {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_answer_counts_while_the_read_waits_for_credit() -> TestResult {
+async fn a_slow_answer_counts_while_the_read_waits_for_a_token() -> TestResult {
     const ONE_WAY: Duration = Duration::from_secs(2);
     let etcd = FakeEtcd::new();
     let mutex = etcd.session(LONG).await?.mutex("name");

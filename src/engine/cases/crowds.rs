@@ -51,29 +51,29 @@ fn a_probe_that_is_refused_is_split() {
 }
 
 #[test]
-fn hedges_and_retries_wait_for_credit() {
+fn hedges_and_retries_wait_for_a_token() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
     play(&mut world, &[Spend(0), Acquire(0, Wait), Acquire(1, Wait), Hurry(0), Fail(1, Failure::Unknown), Tick(0)]);
     assert_eq!(sent(&world).len(), 1);
-    play(&mut world, &[Earn(0)]);
+    play(&mut world, &[Refill(0)]);
     assert_eq!(sent(&world).len(), 3);
 }
 
 #[test]
-fn a_read_is_neither_hedged_nor_retried_without_credit() {
+fn a_read_is_neither_hedged_nor_retried_without_a_token() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Break(1), Mend(1), Spend(1)]);
     play(&mut world, &[Tick(1); 50]);
     assert_eq!(sent(&world).len(), 1);
     play(&mut world, &[Fail(0, Failure::Unknown), Tick(1)]);
     assert_eq!(sent(&world).len(), 0);
-    play(&mut world, &[Earn(1)]);
+    play(&mut world, &[Refill(1)]);
     assert_eq!(sent(&world).len(), 1);
 }
 
 /// Neither the retry of the place's own request nor that of the deletion keeps the key in the queue.
 #[test]
-fn a_deletion_needs_no_credit() {
+fn a_deletion_needs_no_token() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
     play(&mut world, &[Spend(0), Acquire(0, Wait), Advance(0), Delay(0), Release(0, AtOnce)]);
     play(&mut world, &[Fail(0, Failure::Unknown), Advance(0)]);

@@ -69,7 +69,7 @@ impl Queue {
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
             let has_to_follow = place.follows.iter().any(|leaving| self.places.contains_key(leaving));
-            let may_go = !has_to_follow && self.pay_retry(context, id);
+            let may_go = !has_to_follow && self.acquire_retry(context, id);
             if !may_go {
                 held_back.push(id);
                 continue;

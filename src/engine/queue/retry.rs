@@ -1,13 +1,13 @@
-//! Hedged requests and retries, which the session pays from its budget.
+//! Hedged requests and retries, which need tokens from the session's budget.
 //!
-//! 1. A request that the credit does not cover stays due. It is sent when there is credit, if it is still needed then.
+//! 1. A request without a token stays due. It is sent when there is one, if it is still needed then.
 //! 2. A deletion costs nothing, and waits for no request that is not on its way.
 
 use std::sync::Arc;
 
 use super::{Context, PendingRead, Queue, Sent};
-use crate::engine::credit::RetryKind;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
+use crate::engine::retry_tokens::RetryKind;
 
 /// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK): after 0.3, 0.6, 1.2 and 2.4 s.
 const TICKS_UNTIL_HEDGE: [u32; 4] = [6, 12, 24, 48];
@@ -31,7 +31,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether the read for the waiters will need another hedge. Its time stands still while one waits for credit.
+    /// Returns whether the read for the waiters will need another hedge. Its time stands still while one waits for a retry token.
     pub(super) fn has_read_to_hedge(&self) -> bool {
         let has_hedges_left = |read: PendingRead| TICKS_UNTIL_HEDGE.iter().any(|ticks| read.ticks < *ticks);
         self.waits.read.is_some_and(|read| has_hedges_left(read) && !self.overdue.contains(&read.request))
@@ -48,8 +48,8 @@ impl Queue {
 
     pub(super) fn send_hedges(&mut self, context: &mut Context) {
         while let Some(&id) = self.overdue.first() {
-            let is_paid = self.pay(context, RetryKind::Hedge);
-            if !is_paid {
+            let has_token = self.try_acquire(context, RetryKind::Hedge);
+            if !has_token {
                 return;
             }
             self.overdue.remove(&id);
@@ -67,16 +67,16 @@ impl Queue {
         context.outputs.push(Output::Send(Arc::new(hedge)));
     }
 
-    /// Pays for the next request of a place if its last one has failed. Returns whether the request may be sent.
-    pub(super) fn pay_retry(&self, context: &mut Context, id: PlaceId) -> bool {
-        self.places[&id].failures == 0 || self.pay(context, RetryKind::Retry)
+    /// Acquires a token for the next request of a place if its last one has failed. Returns whether the request may be sent.
+    pub(super) fn acquire_retry(&self, context: &mut Context, id: PlaceId) -> bool {
+        self.places[&id].failures == 0 || self.try_acquire(context, RetryKind::Retry)
     }
 
-    fn pay(&self, context: &mut Context, kind: RetryKind) -> bool {
-        let is_paid = context.credit.pay(kind);
-        if !is_paid {
-            context.unpaid.of(kind).insert(self.prefix.clone());
+    fn try_acquire(&self, context: &mut Context, kind: RetryKind) -> bool {
+        let has_token = context.retry_tokens.try_acquire(kind);
+        if !has_token {
+            context.throttled.of(kind).insert(self.prefix.clone());
         }
-        is_paid
+        has_token
     }
 }

@@ -248,8 +248,8 @@ impl Queue {
         if self.waits.read.is_some() || context.in_flight_permits == 0 {
             return;
         }
-        let is_paid = self.pay_retry(context, id);
-        if is_paid {
+        let has_token = self.acquire_retry(context, id);
+        if has_token {
             let request = self.send(context, id, op);
             self.waits.read = Some(PendingRead { request, ticks: 0 });
         }

@@ -4,8 +4,8 @@ use super::etcd;
 use super::stream::StreamState;
 use super::world::{CLUSTER, Packet, World};
 use crate::engine::Engine;
-use crate::engine::credit::Credit;
 use crate::engine::messages::{Failure, HandOver, Notice, Op, Reply, WaitMode};
+use crate::engine::retry_tokens::RetryTokens;
 use crate::name::{Revision, fence_key};
 use crate::testing::fake::model::Model;
 
@@ -33,7 +33,7 @@ pub(in crate::engine) enum Event {
     /// Other requests use up its budget.
     Spend(usize),
     /// Time fills it.
-    Earn(usize),
+    Refill(usize),
     /// Its watch with this number begins at a member that lags by so many revisions, or tells something.
     Watch(usize, usize, Revision),
     Deny(usize),
@@ -78,8 +78,8 @@ impl World {
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
             Event::Tick(s) => self.report(s, Engine::tick),
             Event::Share(s, refusal) => self.share(s, refusal)?,
-            Event::Spend(s) => self.sessions[s].credit = Credit::default(),
-            Event::Earn(s) => self.earn(s),
+            Event::Spend(s) => self.sessions[s].retry_tokens = RetryTokens::default(),
+            Event::Refill(s) => self.refill(s),
             Event::Watch(s, w, lag) => self.sessions[s].stream.can_advance(w).then(|| self.watch(s, w, lag))?,
             Event::Deny(s) => {
                 self.sessions[s].stream.deny()?;
@@ -222,9 +222,9 @@ impl World {
         }
     }
 
-    fn earn(&mut self, s: usize) {
-        self.sessions[s].credit = Credit::FULL;
-        if self.sessions[s].engine.as_ref().and_then(Engine::unpaid).is_some() {
+    fn refill(&mut self, s: usize) {
+        self.sessions[s].retry_tokens = RetryTokens::FULL;
+        if self.sessions[s].engine.as_ref().and_then(Engine::throttled).is_some() {
             self.report(s, |_| ());
         }
     }

@@ -8,8 +8,8 @@ use super::plan::Fault;
 use super::stream::StreamState;
 use super::world::World;
 use crate::engine::Engine;
-use crate::engine::credit::RetryKind;
 use crate::engine::messages::{Failure, HandOver, WaitMode};
+use crate::engine::retry_tokens::RetryKind;
 
 /// For so many steps things may go wrong.
 const STORM: usize = 250;
@@ -124,8 +124,8 @@ impl World {
             if self.living_lease(s).is_none() {
                 events.push(Event::Renew(s));
             }
-            if !session.credit.covers(RetryKind::Hedge) || !session.credit.covers(RetryKind::Retry) {
-                events.push(Event::Earn(s));
+            if !session.retry_tokens.allows(RetryKind::Hedge) || !session.retry_tokens.allows(RetryKind::Retry) {
+                events.push(Event::Refill(s));
             }
             if session.engine.as_ref().is_some_and(Engine::needs_tick) {
                 events.push(Event::Tick(s));

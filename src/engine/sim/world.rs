@@ -11,8 +11,8 @@ use super::reads::SimPart;
 use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
-use crate::engine::credit::Credit;
 use crate::engine::messages::{End, EngineConfig, Limits, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish};
+use crate::engine::retry_tokens::RetryTokens;
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
 use crate::name::{Key, KeyNumbers, Name, Revision, fence_key};
@@ -65,7 +65,7 @@ pub(super) struct SimSession {
     pub(super) probed: BTreeSet<Key>,
     /// The last part that it has asked for. It is forgotten if a place enters or the stream breaks.
     pub(super) part: Option<SimPart>,
-    pub(super) credit: Credit,
+    pub(super) retry_tokens: RetryTokens,
 }
 
 pub(in crate::engine) struct Task {
@@ -165,7 +165,7 @@ impl World {
         let session = &mut self.sessions[s];
         session.lease = lease;
         session.part = None;
-        session.credit = Credit::FULL;
+        session.retry_tokens = RetryTokens::FULL;
         let mut engine = Engine::new(config, session.numbers.clone());
         engine.learn_fence(self.etcd.store.revision);
         session.engine = Some(engine);
@@ -235,9 +235,9 @@ impl World {
     }
 
     pub(super) fn settle(&mut self, s: usize, report: impl FnOnce(&mut Engine)) {
-        let SimSession { engine: Some(engine), credit, .. } = &mut self.sessions[s] else { return };
+        let SimSession { engine: Some(engine), retry_tokens, .. } = &mut self.sessions[s] else { return };
         report(engine);
-        let outputs = engine.settle(credit);
+        let outputs = engine.settle(retry_tokens);
         let loss =
             outputs.iter().find_map(|output| if let Output::EndLease(loss) = output { Some(*loss) } else { None });
         // No caller believes what it is told under a lease that has ended.

@@ -10,8 +10,8 @@ use tokio::sync::Notify;
 use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
-use crate::engine::credit::RetryKind;
 use crate::engine::messages::{HandOver, Limits, PlaceId, Request};
+use crate::engine::retry_tokens::RetryKind;
 use crate::error::Loss;
 use crate::name::Key;
 use crate::session::direct::handover::Question;
@@ -47,8 +47,8 @@ pub(crate) struct DriverState {
     pub(crate) running: Option<RunningEngine>,
     /// The task will tick without being woken.
     pub(crate) is_ticking: bool,
-    /// The task waits for credit for this.
-    pub(crate) unpaid: Option<RetryKind>,
+    /// The task waits for a retry token for this.
+    pub(crate) throttled: Option<RetryKind>,
     /// The keys that were left when the session was closed, and when they expire.
     pub(crate) orphans: Option<(Vec<Key>, Moment)>,
 }

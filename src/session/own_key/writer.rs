@@ -112,7 +112,7 @@ impl KeyWriter {
             }
             tokio::select! {
                 () = lease.over() => {}
-                () = core.pay_retry(&mut delays) => {}
+                () = core.acquire_retry(&mut delays) => {}
             }
         }
         Err(Unwritten::NoLease)

@@ -71,7 +71,7 @@ impl ListWatch {
                 Err(error @ Error::Etcd { code: code::PERMISSION_DENIED, .. }) => return Err(error),
                 Err(error) => tracing::debug!(%error, "could not list the keys"),
             }
-            self.core.pay_retry(&mut self.delays).await;
+            self.core.acquire_retry(&mut self.delays).await;
         }
     }
 

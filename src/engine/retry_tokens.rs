@@ -1,4 +1,4 @@
-//! What is left of a session's budget for hedges and retries. `client/budget.rs` says how it is earned.
+//! What is left of a session's budget for hedges and retries. `client/budget.rs` says how it is refilled.
 
 use std::collections::BTreeSet;
 
@@ -15,27 +15,27 @@ pub(crate) enum RetryKind {
 
 /// How many extra requests may be sent.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Credit {
+pub(crate) struct RetryTokens {
     hedges: u32,
     retries: u32,
 }
 
-impl Credit {
+impl RetryTokens {
     /// If one of three members hangs, a request and ten hedges all reach it once in 177,147 times.
     pub(crate) const FULL: Self = Self { hedges: 10, retries: 12 };
 
-    pub(crate) fn covers(self, kind: RetryKind) -> bool {
+    pub(crate) fn allows(self, kind: RetryKind) -> bool {
         match kind {
             RetryKind::Hedge => self.hedges > 0,
             RetryKind::Retry => self.retries > 0,
         }
     }
 
-    /// Pays for a request, if the credit covers it.
-    #[must_use = "the request may only be sent if it is paid"]
-    pub(crate) fn pay(&mut self, kind: RetryKind) -> bool {
+    /// Takes a token for a request, if there is one.
+    #[must_use = "the request may only be sent with a token"]
+    pub(crate) fn try_acquire(&mut self, kind: RetryKind) -> bool {
         match kind {
-            _ if !self.covers(kind) => return false,
+            _ if !self.allows(kind) => return false,
             RetryKind::Hedge => self.hedges -= 1,
             RetryKind::Retry => self.retries -= 1,
         }
@@ -43,13 +43,13 @@ impl Credit {
     }
 
     /// Retries come first, since a caller cannot go on without them.
-    pub(crate) fn earn(&mut self, requests: u32) {
+    pub(crate) fn refill(&mut self, requests: u32) {
         let retries = requests.min(Self::FULL.retries - self.retries);
         self.retries += retries;
         self.hedges += (requests - retries).min(Self::FULL.hedges - self.hedges);
     }
 
-    pub(crate) fn earn_all_retries(&mut self) {
+    pub(crate) fn refill_all_retries(&mut self) {
         self.retries = Self::FULL.retries;
     }
 
@@ -60,14 +60,14 @@ impl Credit {
     }
 }
 
-/// The queues that wait for credit, by their prefixes.
+/// The queues that wait for a retry token, by their prefixes.
 #[derive(Default)]
-pub(super) struct Unpaid {
+pub(super) struct Throttled {
     hedges: BTreeSet<Key>,
     retries: BTreeSet<Key>,
 }
 
-impl Unpaid {
+impl Throttled {
     pub(super) fn of(&mut self, kind: RetryKind) -> &mut BTreeSet<Key> {
         match kind {
             RetryKind::Hedge => &mut self.hedges,
@@ -75,8 +75,8 @@ impl Unpaid {
         }
     }
 
-    /// Returns what time earns first.
-    pub(super) fn cheapest(&self) -> Option<RetryKind> {
+    /// Returns the kind that time refills first.
+    pub(super) fn first_refilled(&self) -> Option<RetryKind> {
         if self.retries.is_empty() { self.hedges.first().map(|_| RetryKind::Hedge) } else { Some(RetryKind::Retry) }
     }
 }
