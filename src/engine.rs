@@ -158,14 +158,14 @@ impl Engine {
         self.changed.extend(self.queues.keys().cloned());
     }
 
-    /// Takes a mod revision of the fence key into account. Other keys of the session use the same fence.
-    pub(crate) fn learn_fence(&mut self, revision: Revision) {
-        self.context.fence = self.context.fence.max(revision);
+    /// Takes a mod revision of the session key into account. The writers of own keys rewrite it, too.
+    pub(crate) fn learn_session_key_revision(&mut self, revision: Revision) {
+        self.context.session_key_revision = self.context.session_key_revision.max(revision);
     }
 
-    /// Returns the newest mod revision of the fence key that the engine knows.
-    pub(crate) fn fence(&self) -> Revision {
-        self.context.fence
+    /// Returns the newest mod revision of the session key that the engine knows.
+    pub(crate) fn session_key_revision(&self) -> Revision {
+        self.context.session_key_revision
     }
 
     /// Returns whether a place is known to have created this key. The engine checks such keys itself after a break.

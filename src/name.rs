@@ -193,7 +193,7 @@ pub(crate) fn check_namespace(namespace: &str) -> Result<()> {
 }
 
 /// The key that voids the late writes of a lease when it is rewritten.
-pub(crate) fn fence_key(namespace: &str, lease: i64) -> String {
+pub(crate) fn session_key(namespace: &str, lease: i64) -> String {
     format!("{namespace}{RESERVED}{lease:x}")
 }
 

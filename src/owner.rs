@@ -51,7 +51,7 @@ fn split(tail: &str) -> (&str, Option<&str>) {
     tail.split_once('-').map_or((tail, None), |(lease, number)| (lease, Some(number)))
 }
 
-/// Whose a value is, be it of a lock's key or of a session's fence key; `None` for another client's.
+/// Whose a value is, be it of a lock's key or of a session key; `None` for another client's.
 pub(crate) fn identity(value: &[u8]) -> Option<Box<str>> {
     #[derive(serde::Deserialize)]
     struct StatedIdentity {

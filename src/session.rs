@@ -16,7 +16,7 @@
 //! | [`lease::dir`] | How does a lease end at once when its process has crashed? |
 //! | [`renewal`] | How is the lease granted, renewed and replaced? |
 //! | [`close`] | What is dropped and revoked at the end, and in which order? |
-//! | [`fence`] | How are late requests made void? |
+//! | [`session_key`] | How are late requests made void? |
 //! | [`driver`] | How do calls, replies and events reach the [engine](crate::engine), and who does what it says? |
 //! | [`watch`] | Who watches which key? What happens when the stream breaks? |
 //! | [`own_key`] | How are keys kept that stand in no queue: registrations, members of groups, and messages? |
@@ -29,7 +29,7 @@
 //! | file | methods of `Core` |
 //! |---|---|
 //! | `core.rs` | the present lease, health and end of the session: `lease`, `safe`, `spawn`, `begin`, `finish` |
-//! | `fence.rs` | the fence key: `fence_key`, `rewrite_fence`, `remember_lease`, `watch_fence` |
+//! | `session_key.rs` | the session key: `session_key`, `rewrite_session_key`, `remember_lease`, `watch_session_key` |
 //! | `driver.rs` | the engine: `acquire`, `try_together`, `release`, `give_up`, `report`, `report_under` |
 //! | `driver/send.rs` | the engine's requests: `launch` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |
@@ -40,7 +40,6 @@ mod close;
 pub(crate) mod core;
 pub(crate) mod direct;
 pub(crate) mod driver;
-mod fence;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod lease;
@@ -48,6 +47,7 @@ pub(crate) mod own_key;
 mod per_name;
 pub(crate) mod renewal;
 mod rewind;
+mod session_key;
 #[cfg(all(test, feature = "testing"))]
 mod tests;
 pub(crate) mod watch;

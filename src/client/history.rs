@@ -13,7 +13,7 @@
 //! 3. A state of the session's own keys that its requests cannot have caused: a key is older than its last write, a key
 //!    exists before the session has written it, or a key exists that the session has deleted. This also finds a rewound
 //!    history whose revisions are already higher than the old ones, because others wrote many keys or the snapshot was
-//!    restored with `--bump-revision`. It is also a proof if a write leaves the revision of the fence key unchanged.
+//!    restored with `--bump-revision`. It is also a proof if a write leaves the revision of the session key unchanged.
 //!
 //! The session checks all three whenever it had to open its watch stream again, because etcd cannot change its history
 //! without a restart.
@@ -31,7 +31,7 @@
 //! If a session has neither written nor read since the snapshot, everything that it knows is still true, and it
 //! continues.
 //!
-//! A rewind to higher revisions can stay unnoticed if the session rewrites its fence key before the check reads it.
+//! A rewind to higher revisions can stay unnoticed if the session key is rewritten before the check reads it.
 //!
 //! A place in a queue does not rely on the proof: after every break of the watch stream it reads its own key and its
 //! predecessors again before it may hold.

@@ -38,7 +38,7 @@ impl Request {
             _ if self.is_hedge => None,
             Op::Enter { mode: EnterMode::WithoutList, .. } => Some(1),
             Op::Enter { .. } => Some(2),
-            Op::Leave { keys, fence: false } => Some(keys.len()),
+            Op::Leave { keys, voids: false } => Some(keys.len()),
             _ => None,
         }
     }
@@ -52,7 +52,7 @@ impl Request {
             _ if self.operations().is_none() || other.operations().is_none() => false,
             _ if self.config.lease != other.config.lease => false,
             _ if self.is_try() != other.is_try() => false,
-            (Op::Enter { .. }, Op::Enter { .. }) => self.fence == other.fence,
+            (Op::Enter { .. }, Op::Enter { .. }) => self.session_key_revision == other.session_key_revision,
             (Op::Leave { .. }, Op::Leave { .. }) => true,
             _ => false,
         }
@@ -114,7 +114,7 @@ impl Batch {
             match &request.op {
                 Op::Enter { key, value, mode } => {
                     if conditions.is_empty() {
-                        conditions.push(request.fence_is_unchanged());
+                        conditions.push(request.session_key_is_unchanged());
                     }
                     conditions.extend(request.may_enter(key, *mode));
                     then.extend(request.list_and_put(key, value, *mode));

@@ -91,7 +91,7 @@ fn keys_that_were_handed_over_do_not_use_up_a_list() {
 }
 
 #[test]
-fn a_key_is_deleted_while_there_is_no_space_for_the_fence() {
+fn a_key_is_deleted_while_there_is_no_space_for_the_session_key() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
     play(&mut world, &[Acquire(0, Wait), Delay(0), Advance(0), Advance(0)]);
     play(&mut world, &[Fill, Release(0, AtOnce), Advance(0), Advance(0)]);
@@ -122,11 +122,11 @@ fn a_try_ends_although_the_queue_changes_before_each_of_its_requests() {
     assert!(world.holds(0));
 }
 
-/// The fence moves whenever a place leaves that has sent a hedge. So a hedge with the old one would rarely help.
+/// The session key is rewritten whenever a place leaves that has sent a hedge. So a hedge with its old revision would rarely help.
 #[test]
-fn a_hedged_request_has_the_newest_fence() {
+fn a_hedged_request_has_the_newest_session_key_revision() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
-    play(&mut world, &[Acquire(0, Try), MoveFence(0), Acquire(1, Try), Advance(1), Advance(1)]);
+    play(&mut world, &[Acquire(0, Try), RewriteSessionKey(0), Acquire(1, Try), Advance(1), Advance(1)]);
     play(&mut world, &[Hurry(0), Advance(2), Advance(2)]);
     assert!(world.holds(0));
 }
@@ -254,12 +254,12 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
     assert!(!world.holds(2));
 }
 
-/// A rewind brings the old fence back, so a late request creates its key. A new place must not hide that key.
+/// A rewind brings the old revision of the session key back, so a late request creates its key. A new place must not hide that key.
 #[test]
 fn a_late_key_proves_a_rewind() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
     play(&mut world, &[Save, Acquire(0, Wait), Hurry(0), Advance(1), Advance(1), Release(0, AtOnce)]);
-    play(&mut world, &[Advance(1), Advance(1), Acquire(1, Wait), RestoreAhead, Advance(0), MoveFence(0)]);
+    play(&mut world, &[Advance(1), Advance(1), Acquire(1, Wait), RestoreAhead, Advance(0), RewriteSessionKey(0)]);
     play(&mut world, &[Mend(0); 3]);
     assert!(world.tasks[1].place.is_none());
 }
@@ -274,9 +274,9 @@ fn a_try_does_not_hold_by_the_late_key_of_an_earlier_place() {
     assert!(world.holds(1) && !world.holds(0));
 }
 
-/// The new fence gets the revision that the old one had before a rewind, so it does not stop the late request.
+/// The rewritten session key gets the revision that the old one had before a rewind, so it does not stop the late request.
 #[test]
-fn a_fence_that_does_not_advance_proves_a_rewind() {
+fn a_session_key_that_does_not_advance_proves_a_rewind() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX; 3], 1));
     let give_up = |t| [Acquire(t, Wait), Release(t, AtOnce), Delay(0), Advance(0), Advance(0)];
     play(&mut world, &[Save]);
@@ -290,7 +290,7 @@ fn a_fence_that_does_not_advance_proves_a_rewind() {
 #[test]
 fn a_try_does_not_hold_by_the_room_that_it_saw_before_a_rewind() {
     let mut world = World::new(Plan { go_clients: 1, ..Plan::calm(&[Rule::MUTEX], 2) });
-    play(&mut world, &[Save, MoveFence(1), Acquire(0, TryAfterList), Advance(0), Restore, Go(0)]);
+    play(&mut world, &[Save, RewriteSessionKey(1), Acquire(0, TryAfterList), Advance(0), Restore, Go(0)]);
     play(&mut world, &[Advance(0), Advance(0), Advance(0)]);
     assert!(!world.holds(0));
 }
@@ -344,7 +344,7 @@ fn a_receipt_of_the_former_history_lets_nobody_hold() {
     play(&mut world, &[Release(1, AtOnce)]);
     world.calm_down();
     play(&mut world, &[Restore, Go(0)]);
-    play(&mut world, &[MoveFence(0); 6]);
+    play(&mut world, &[RewriteSessionKey(0); 6]);
     play(&mut world, &[Mend(1), Mend(1), Mend(1), Acquire(1, Wait)]);
     world.calm_down();
     assert!(!world.holds(1));

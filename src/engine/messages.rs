@@ -19,10 +19,10 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 /// The limit of a list that has none.
 pub(crate) const ALL: usize = usize::MAX;
 
-/// Returns whether a write of the fence key at the revision `written` proves that etcd's history was rewound. The session
-/// knew the revision `known` when it sent the request. Within one history, every write has a new revision. A fence that
+/// Returns whether a write of the session key at the revision `written` proves that etcd's history was rewound. The session
+/// knew the revision `known` when it sent the request. Within one history, every write has a new revision. A session key that
 /// gets its old revision again stops no late request.
-pub(crate) fn fence_proves_rewind(known: Revision, written: Revision) -> bool {
+pub(crate) fn rewrite_proves_rewind(known: Revision, written: Revision) -> bool {
     written <= known
 }
 
@@ -31,8 +31,8 @@ pub(crate) fn fence_proves_rewind(known: Revision, written: Revision) -> bool {
 pub(crate) struct EngineConfig {
     pub(crate) lease: i64,
     /// Rewriting this key makes etcd reject every [`Op::Enter`] that is still on its way.
-    pub(crate) fence_key: String,
-    pub(crate) fence_value: Arc<str>,
+    pub(crate) session_key: String,
+    pub(crate) session_key_value: Arc<str>,
     /// The session uses direct hand-over.
     pub(crate) is_direct: bool,
     pub(crate) limits: Limits,
@@ -189,15 +189,15 @@ pub(crate) struct Request {
     pub(crate) failures: u32,
     /// Another request with this id was sent before.
     pub(crate) is_hedge: bool,
-    /// The revision of the fence key, as the session knew it when it sent the request.
-    pub(crate) fence: Revision,
+    /// The revision of the session key, as the session knew it when it sent the request.
+    pub(crate) session_key_revision: Revision,
     pub(crate) op: Op,
 }
 
 /// Lists have the keys that the rule of the request waits for.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
-    /// Creates the key if it does not exist and the fence is unchanged.
+    /// Creates the key if it does not exist and the session key is unchanged.
     Enter {
         key: Key,
         value: Arc<[u8]>,
@@ -207,8 +207,8 @@ pub(crate) enum Op {
     Peek {
         limit: usize,
     },
-    /// Writes the fence key, which somebody has deleted.
-    Fence,
+    /// Writes the session key, which somebody has deleted.
+    PutSessionKey,
     /// Lists the whole queue, to find out which kind of lock came first.
     CheckKind,
     List(Selection),
@@ -218,10 +218,10 @@ pub(crate) enum Op {
     Probe(Vec<Key>),
     /// Lists the session's own keys in a lane.
     ListOwn(Lane),
-    /// Deletes keys, and rewrites the fence if asked to.
+    /// Deletes keys, and rewrites the session key if asked to.
     Leave {
         keys: Vec<Key>,
-        fence: bool,
+        voids: bool,
     },
 }
 
@@ -262,13 +262,13 @@ pub(crate) enum Reply {
         at: Revision,
         listing: Option<Listing>,
     },
-    /// Nothing was written: the fence has this other revision, or is missing.
-    Fenced(Option<Revision>),
+    /// Nothing was written: the session key has this other revision, or is missing.
+    Voided(Option<Revision>),
     /// The reply to a read, and to a try that has written nothing.
     Listed(Listing),
     /// The transaction that a try has shared with others wrote nothing. These are some of the keys in its queue.
     Declined(Vec<Listed>),
-    /// The reply to `Fence` and `Leave`. It says of each key whether it existed.
+    /// The reply to `PutSessionKey` and `Leave`. It says of each key whether it existed.
     Written {
         at: Revision,
         existed: Vec<bool>,

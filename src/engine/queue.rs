@@ -28,8 +28,8 @@ const TRIES: u8 = 3;
 /// What all queues of an engine share.
 pub(super) struct Context {
     pub(super) config: Arc<EngineConfig>,
-    /// The mod revision of the fence key.
-    pub(super) fence: Revision,
+    /// The mod revision of the session key.
+    pub(super) session_key_revision: Revision,
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
     /// How many more of them may be hedges or retries.
@@ -118,7 +118,7 @@ enum Step {
     /// The keys up to this revision have left room for it.
     Try(Revision),
     Peek(usize),
-    Fence,
+    PutSessionKey,
     CheckKind,
 }
 
@@ -204,8 +204,8 @@ struct Young {
 #[derive(Default)]
 struct Exits {
     plain: VecDeque<Key>,
-    /// These need a new fence, too.
-    fenced: VecDeque<Key>,
+    /// These need a rewrite of the session key, too.
+    voiding: VecDeque<Key>,
     /// Requests on their way that only delete. A tick forgets them, so that those that hang keep nobody waiting.
     chunks: Vec<RequestId>,
     /// The size of the last chunk that etcd has refused.
@@ -217,7 +217,7 @@ impl Context {
         Self {
             in_flight_permits: config.limits.in_flight_permits,
             config: Arc::new(config),
-            fence: 0,
+            session_key_revision: 0,
             retry_tokens: RetryTokens::default(),
             throttled: Throttled::default(),
             is_busy: false,
@@ -335,7 +335,7 @@ impl Queue {
         }
         match (&reply, self.places.get_mut(&request.place)) {
             (Reply::Failed(_), Some(place)) => place.failures += 1,
-            // After a deletion, a place may still wait for space for the fence.
+            // After a deletion, a place may still wait for space to rewrite the session key.
             (_, Some(place)) if !is_deletion => place.failures = 0,
             _ => {}
         }
@@ -345,7 +345,7 @@ impl Queue {
             _ => {}
         }
         match request.op {
-            Op::Enter { .. } | Op::Peek { .. } | Op::Fence | Op::CheckKind => {
+            Op::Enter { .. } | Op::Peek { .. } | Op::PutSessionKey | Op::CheckKind => {
                 self.step_answered(context, &request, reply)
             }
             Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => {
@@ -384,7 +384,7 @@ impl Queue {
             rule,
             failures,
             is_hedge: false,
-            fence: context.fence,
+            session_key_revision: context.session_key_revision,
             op,
         });
         self.requests.insert(id, Sent { request: request.clone(), attempts: 1, has_permit });

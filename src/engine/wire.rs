@@ -39,11 +39,11 @@ pub(super) enum Branch {
 impl Request {
     pub(super) fn encode(&self) -> Call {
         let get = |options| Call::Get(self.name.prefix().into(), options);
-        let rewrite = || self.put(self.config.fence_key.as_bytes(), self.config.fence_value.as_bytes());
+        let rewrite = || self.put(self.config.session_key.as_bytes(), self.config.session_key_value.as_bytes());
         match &self.op {
             Op::Enter { key, value, mode } => Call::Txn(self.enter(key, value, *mode)),
             Op::Peek { limit } => get(self.range(*limit)),
-            Op::Fence => Call::Txn(Txn::new().and_then([rewrite()])),
+            Op::PutSessionKey => Call::Txn(Txn::new().and_then([rewrite()])),
             Op::CheckKind => get(GetOptions::new().with_prefix()),
             Op::List(selection) => get(self.select(selection)),
             Op::ListPart(selection, digits) => {
@@ -60,10 +60,10 @@ impl Request {
                 Call::Get(own.to_vec(), GetOptions::new().with_prefix().with_keys_only())
             }
             // 6 % faster than a transaction.
-            Op::Leave { keys, fence: false } if keys.len() == 1 => Call::Delete(keys[0].to_vec()),
-            Op::Leave { keys, fence } => {
+            Op::Leave { keys, voids: false } if keys.len() == 1 => Call::Delete(keys[0].to_vec()),
+            Op::Leave { keys, voids } => {
                 let deletes = keys.iter().map(|key| TxnOp::delete(key.to_vec(), None));
-                Call::Txn(Txn::new().and_then(deletes.chain(fence.then(rewrite)).collect::<Vec<_>>()))
+                Call::Txn(Txn::new().and_then(deletes.chain(voids.then(rewrite)).collect::<Vec<_>>()))
             }
         }
     }
@@ -104,11 +104,11 @@ impl Request {
         let listing = |index: usize| ranges.get(index).map(|range| self.listing(range, at));
         Some(match &self.op {
             Op::Enter { .. } if branch == Branch::Then => Reply::Entered { created: at, at, listing: listing(0) },
-            // The other branch of `enter` reads the own key, the fence key, and perhaps a list.
+            // The other branch of `enter` reads the own key, the session key, and perhaps a list.
             Op::Enter { .. } => match (ranges.first()?.kvs(), ranges.get(1)?.kvs()) {
                 ([own], _) => Reply::Entered { created: own.create_revision(), at, listing: listing(2) },
-                (_, [found]) if found.mod_revision() == self.fence => Reply::Listed(listing(2)?),
-                (_, found) => Reply::Fenced(found.first().map(KeyValue::mod_revision)),
+                (_, [found]) if found.mod_revision() == self.session_key_revision => Reply::Listed(listing(2)?),
+                (_, found) => Reply::Voided(found.first().map(KeyValue::mod_revision)),
             },
             Op::Probe(keys) if keys.len() != ranges.len() => return None,
             Op::Probe(_) => {
@@ -121,10 +121,10 @@ impl Request {
     }
 
     fn enter(&self, key: &Key, value: &[u8], mode: EnterMode) -> Txn {
-        let mut conditions = vec![self.fence_is_unchanged()];
+        let mut conditions = vec![self.session_key_is_unchanged()];
         conditions.extend(self.may_enter(key, mode));
         let find = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
-        let mut otherwise = vec![find(key), find(self.config.fence_key.as_bytes())];
+        let mut otherwise = vec![find(key), find(self.config.session_key.as_bytes())];
         match mode {
             // A try is decided by this reply, also if an earlier request has created its key.
             EnterMode::Listing(ALL) => otherwise.push(self.list(ALL)),
@@ -134,11 +134,11 @@ impl Request {
         Txn::new().when(conditions).and_then(self.list_and_put(key, value, mode)).or_else(otherwise)
     }
 
-    pub(super) fn fence_is_unchanged(&self) -> Compare {
-        Compare::mod_revision(self.config.fence_key.as_bytes(), CompareOp::Equal, self.fence)
+    pub(super) fn session_key_is_unchanged(&self) -> Compare {
+        Compare::mod_revision(self.config.session_key.as_bytes(), CompareOp::Equal, self.session_key_revision)
     }
 
-    /// Returns the conditions of [`Op::Enter`], apart from the fence.
+    /// Returns the conditions of [`Op::Enter`], apart from the session key.
     pub(super) fn may_enter(&self, key: &Key, mode: EnterMode) -> Vec<Compare> {
         let is_new = Compare::create_revision(key.to_vec(), CompareOp::Equal, 0);
         let EnterMode::IfNoneAfter(known) = mode else { return vec![is_new] };

@@ -85,14 +85,14 @@ pub(crate) enum Owner {
     Other,
 }
 
-/// The candidates with these keys. A key's value is the candidate's proposal: the session's fence key tells whose it
+/// The candidates with these keys. A key's value is the candidate's proposal: the session key tells whose it
 /// is.
 pub(crate) async fn candidates(requests: &Requests, name: &Name, kvs: &[KeyValue]) -> Result<Vec<(Waiter, Owner)>> {
-    let keys: Vec<_> = kvs.iter().map(|kv| name::fence_key(name.namespace(), lease_of(kv))).collect();
-    let fences = requests.get_each(&keys, &GetOptions::new()).await?;
-    let candidate = |(kv, fence): (&KeyValue, Option<KeyValue>)| match fence {
-        Some(fence) => (Waiter::of(kv, fence.value()), Owner::Session),
+    let keys: Vec<_> = kvs.iter().map(|kv| name::session_key(name.namespace(), lease_of(kv))).collect();
+    let session_keys = requests.get_each(&keys, &GetOptions::new()).await?;
+    let candidate = |(kv, session_key): (&KeyValue, Option<KeyValue>)| match session_key {
+        Some(session_key) => (Waiter::of(kv, session_key.value()), Owner::Session),
         None => (Waiter::of(kv, &[]), Owner::Other),
     };
-    Ok(kvs.iter().zip(fences).map(candidate).collect())
+    Ok(kvs.iter().zip(session_keys).map(candidate).collect())
 }

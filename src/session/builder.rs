@@ -374,7 +374,7 @@ impl SessionBuilder {
         };
         let core = Arc::new(Core {
             requests,
-            fence_value: serde_json::json!({ "identity": identity }).to_string().into(),
+            session_key_value: serde_json::json!({ "identity": identity }).to_string().into(),
             identity: identity.into(),
             namespace: self.namespace.into(),
             ttl: self.ttl,

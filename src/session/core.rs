@@ -29,8 +29,8 @@ use crate::telemetry;
 pub(crate) struct Core {
     pub(super) requests: Requests,
     pub(crate) identity: Box<str>,
-    /// The value of the fence key: the identity of the session.
-    pub(super) fence_value: Arc<str>,
+    /// The value of the session key: the identity of the session.
+    pub(super) session_key_value: Arc<str>,
     pub(super) namespace: Box<str>,
     pub(super) ttl: Duration,
     pub(super) lease_dir: Option<Arc<LeaseDir>>,
@@ -186,7 +186,7 @@ impl Core {
     }
 
     pub(super) fn begin(self: &Arc<Self>, lease: &Arc<Lease>) {
-        self.watch_fence(lease);
+        self.watch_session_key(lease);
         self.phase.send_replace(Phase::Leased(lease.clone()));
         self.set_health(Health::Safe);
     }
@@ -224,7 +224,7 @@ impl Core {
 
     /// The revision that the cluster has reached at least.
     pub(super) async fn revision(&self) -> Option<Revision> {
-        let key = &self.fence_key(0);
+        let key = &self.session_key(0);
         let reply = self.read(|mut kv| async move { kv.get(key.as_str(), None).await }).await.ok()?;
         reply.header().map(|header| header.revision())
     }

@@ -224,9 +224,9 @@ impl Core {
 
     /// Lets the engine draw its conclusions, and does what it says, until it has nothing more to say.
     fn settle(self: &Arc<Self>, running: &mut RunningEngine, deferred: &mut Deferred) {
-        // The engine and the writers of own keys both rewrite the fence. Each side learns what the other knows.
-        running.engine.learn_fence(running.lease.fence());
-        running.lease.learn_fence(running.engine.fence());
+        // The engine and the writers of own keys both rewrite the session key. Each side learns what the other knows.
+        running.engine.learn_session_key_revision(running.lease.session_key_revision());
+        running.lease.learn_session_key_revision(running.engine.session_key_revision());
         // To obey can give the engine a new input: a watch that is still open begins at once.
         loop {
             let outputs = self.budget.with_tokens(|retry_tokens| running.engine.settle(retry_tokens));
@@ -315,8 +315,8 @@ impl Core {
     fn begin_engine(&self, lease: &Arc<Lease>) -> RunningEngine {
         let config = EngineConfig {
             lease: lease.id,
-            fence_key: self.fence_key(lease.id),
-            fence_value: self.fence_value.clone(),
+            session_key: self.session_key(lease.id),
+            session_key_value: self.session_key_value.clone(),
             is_direct: self.direct.is_some(),
             limits: Limits::USUAL,
         };

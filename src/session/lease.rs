@@ -1,4 +1,4 @@
-//! One lease: its deadline, its fence key, and how it ended. A key belongs to the lease under which it was created, not
+//! One lease: its deadline, its session key, and how it ended. A key belongs to the lease under which it was created, not
 //! to the session's newest one.
 
 pub(super) mod dir;
@@ -32,8 +32,8 @@ pub(crate) struct Lease {
     pub(crate) ttl: Duration,
     /// When the last acknowledged renewal was sent, in nanoseconds of the clock.
     sent: AtomicU64,
-    /// The last known mod revision of the fence key.
-    fence: AtomicI64,
+    /// The last known mod revision of the session key.
+    session_key_revision: AtomicI64,
     changes: Mutex<HashMap<Key, Revision>>,
     /// etcd has refused the last renewal.
     refused: AtomicBool,
@@ -72,7 +72,7 @@ impl Lease {
             id,
             ttl,
             sent: AtomicU64::new(sent.as_nanos()),
-            fence: AtomicI64::new(0),
+            session_key_revision: AtomicI64::new(0),
             changes: Mutex::default(),
             refused: AtomicBool::new(false),
             loss: OnceLock::new(),
@@ -172,12 +172,12 @@ impl Lease {
         lock(&self.changes)
     }
 
-    pub(crate) fn fence(&self) -> i64 {
-        self.fence.load(Ordering::Acquire)
+    pub(crate) fn session_key_revision(&self) -> i64 {
+        self.session_key_revision.load(Ordering::Acquire)
     }
 
-    pub(crate) fn learn_fence(&self, revision: i64) {
-        self.fence.fetch_max(revision, Ordering::AcqRel);
+    pub(crate) fn learn_session_key_revision(&self, revision: i64) {
+        self.session_key_revision.fetch_max(revision, Ordering::AcqRel);
     }
 }
 
@@ -192,7 +192,7 @@ impl Drop for Lease {
         let requests = self.revoker.requests.clone();
         let closing = self.revoker.closing.clone();
         let id = self.id;
-        let may_have_keys = self.fence() != 0;
+        let may_have_keys = self.session_key_revision() != 0;
         let file = self.file.take();
         self.revoker.runtime.spawn(async move {
             if !may_have_keys {

@@ -343,9 +343,9 @@ impl KeyTask {
     /// Says whose the key is.
     async fn taken(&self, kv: &KeyValue) -> Error {
         let lease = lease_of(kv);
-        let fence = self.core.fence_key(lease);
-        let fence = &fence;
-        let owner = self.core.read(|mut kv| async move { kv.get(fence.as_str(), None).await }).await;
+        let session_key = self.core.session_key(lease);
+        let session_key = &session_key;
+        let owner = self.core.read(|mut kv| async move { kv.get(session_key.as_str(), None).await }).await;
         let identity = owner.ok().and_then(|owner| identity(owner.kvs().first()?.value()));
         Error::KeyTaken { key: self.writer.key().to_owned(), lease, identity: identity.map(String::from) }
     }

@@ -151,7 +151,7 @@ async fn watchdog(Renewer { core, requests }: &Renewer, lease: &Lease, failure: 
 }
 
 impl Renewer {
-    /// Asks for a lease and puts its fence key, within `limit`.
+    /// Asks for a lease and puts its session key, within `limit`.
     pub(super) async fn grant(&self, limit: Duration) -> Result<Arc<Lease>> {
         let file = if let Some(dir) = &self.core.lease_dir { dir.create().await } else { None };
         let until = Instant::now() + limit;
@@ -175,20 +175,20 @@ impl Renewer {
                 }
             }
         };
-        let fence = || {
+        let put_key = || {
             let core = core.clone();
             let kv = self.requests.kv.clone();
-            async move { core.put_fence_key(kv, id).await }
+            async move { core.put_session_key(kv, id).await }
         };
         let granted = self.answer(until, grant).await;
         let ttl = granted.as_ref().map_or(Duration::ZERO, |ttl| *ttl);
         let lease = Arc::new(Lease::new(id, ttl, sent, epoch, core.revoker()));
-        let fenced = match granted {
-            Ok(_) => self.answer(until, fence).await,
+        let written = match granted {
+            Ok(_) => self.answer(until, put_key).await,
             Err(error) => Err(error),
         };
-        match fenced {
-            Ok(revision) => lease.learn_fence(revision),
+        match written {
+            Ok(revision) => lease.learn_session_key_revision(revision),
             Err(error) => {
                 // Dropping a lease that has ended revokes it.
                 lease.end(Loss::Expired);

@@ -27,11 +27,11 @@ impl Core {
         if known.is_none() && changes.len().is_multiple_of(CHANGES) {
             let core = self.clone();
             let lease = lease.clone();
-            // A snapshot that lacks one of these changes also lacks the new fence.
+            // A snapshot that lacks one of these changes also lacks the rewrite of the session key.
             self.spawn(async move {
                 tokio::select! {
-                    rewritten = core.rewrite_fence(&lease) => if let Ok(fence) = rewritten {
-                        lease.changes().retain(|_, at| *at > fence);
+                    rewritten = core.rewrite_session_key(&lease) => if let Ok(revision) = rewritten {
+                        lease.changes().retain(|_, at| *at > revision);
                     },
                     () = lease.over() => {}
                 }
@@ -69,7 +69,7 @@ impl Core {
     /// no key that the session has deleted.
     async fn is_as_it_was(self: &Arc<Self>, lease: &Arc<Lease>) -> Result<bool, CallError> {
         let changes = lease.changes().clone();
-        if self.is_older(self.fence_key(lease.id).as_bytes(), lease.fence()).await? {
+        if self.is_older(self.session_key(lease.id).as_bytes(), lease.session_key_revision()).await? {
             return Ok(false);
         }
         let mut client = self.client.lease_client();

@@ -54,8 +54,8 @@ struct WatchTable {
     doubted: Option<Key>,
     /// Keys whose watches nobody needs, with the time since when. They may be needed again.
     idle: VecDeque<(Instant, Key)>,
-    /// The watch on the fence key of the session's lease. It keeps the stream open.
-    fence_watch: Option<(Key, Arc<dyn Watcher>)>,
+    /// The watch on the session key of the present lease. It keeps the stream open.
+    session_key_watch: Option<(Key, Arc<dyn Watcher>)>,
 }
 
 /// What a watch reports.
@@ -89,7 +89,7 @@ struct Watch {
 
 enum QueuedWatch {
     Create(Key, i64),
-    /// A second watch on the fence key, which tests whether the stream works.
+    /// A second watch on the session key, which tests whether the stream works.
     Probe(Key, i64),
 }
 
@@ -155,10 +155,10 @@ impl Watches {
         }
     }
 
-    /// Watches the fence key of the session's lease. If the lease is revoked, this is the first sign.
-    pub(super) fn watch_fence(&self, key: Key, watcher: Arc<dyn Watcher>) {
+    /// Watches the session key of the present lease. If the lease is revoked, this is the first sign.
+    pub(super) fn watch_session_key(&self, key: Key, watcher: Arc<dyn Watcher>) {
         self.watch(&key, Scope::Key, None, watcher.clone());
-        let last = self.lock().fence_watch.replace((key, watcher));
+        let last = self.lock().session_key_watch.replace((key, watcher));
         if let Some((key, watcher)) = last {
             self.unwatch(&key, &watcher);
         }
@@ -191,14 +191,15 @@ impl Watches {
         lock(&self.state)
     }
 
-    /// Returns whether the session waits for the deletion of a key, other than its fence key.
+    /// Returns whether the session waits for the deletion of a key, other than its session key.
     fn has_waiter(&self) -> bool {
         let state = self.lock();
-        let is_fence = |key: &Key| state.fence_watch.as_ref().is_some_and(|(fence, _)| fence == key);
+        let is_session_key =
+            |key: &Key| state.session_key_watch.as_ref().is_some_and(|(session_key, _)| session_key == key);
         state
             .watches
             .iter()
-            .any(|(key, watch)| watch.scope == Scope::Key && !watch.watchers.is_empty() && !is_fence(key))
+            .any(|(key, watch)| watch.scope == Scope::Key && !watch.watchers.is_empty() && !is_session_key(key))
     }
 
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.

@@ -231,7 +231,7 @@ async fn a_replica_that_is_cut_off_leads_no_longer_than_its_deadline() -> TestRe
 async fn a_role_that_nobody_listens_to_costs_nothing_and_can_be_asked_for_again() -> TestResult {
     on_etcd(async |world: &World| {
         let election: Election = world.session().await?.election("e");
-        // On the session's fence key.
+        // On the session key.
         equals("watches", 1.0, async || world.watches().await).await;
         for _ in 0..3 {
             let mut role = election.role();

@@ -124,8 +124,9 @@ async fn a_dropped_registration_leaves_no_key() -> TestResult {
 async fn a_request_that_the_proxy_passes_on_late_creates_no_key() -> TestResult {
     behind_a_mesh(async |world, mesh, session, says| {
         for is_lock in [true, false] {
-            let fence = format!("~session/{:x}", session.lease_id());
-            let rewrites = async || world.client().get(&*fence, None).await.expect("etcd answers").kvs()[0].version();
+            let session_key = format!("~session/{:x}", session.lease_id());
+            let rewrites =
+                async || world.client().get(&*session_key, None).await.expect("etcd answers").kvs()[0].version();
             let before = rewrites().await;
             let (release, released) = oneshot::channel();
             mesh.answer_next_txn(says, Fate::Delayed(released));
@@ -134,7 +135,7 @@ async fn a_request_that_the_proxy_passes_on_late_creates_no_key() -> TestResult 
             } else {
                 drop(soon("the registration", session.register("name/one", "")).await);
             }
-            equals("the fence is rewritten", true, async || rewrites().await > before).await;
+            equals("the session key is rewritten", true, async || rewrites().await > before).await;
             let (passing, has_passed) = oneshot::channel();
             release.send(passing).expect("the request waits");
             let _ = has_passed.await;

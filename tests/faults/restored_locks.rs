@@ -268,7 +268,7 @@ async fn keys_of_the_user_do_not_turn_a_restart_into_a_rewind() -> TestResult {
     .await
 }
 
-/// A session remembers its changes of 256 keys. Then it rewrites its fence key, which stands for them all.
+/// A session remembers its changes of 256 keys. Then it rewrites its session key, which stands for them all.
 #[tokio::test(start_paused = true)]
 async fn a_rewind_is_noticed_after_many_other_withdrawals() -> TestResult {
     let etcd = FakeEtcd::new();
@@ -288,9 +288,9 @@ async fn a_rewind_is_noticed_after_many_other_withdrawals() -> TestResult {
     Ok(())
 }
 
-/// After a lost reply, a withdrawal rewrites the fence key. With its old revision, that key would stop no late write.
+/// After a lost reply, a withdrawal rewrites the session key. With its old revision, that key would stop no late write.
 #[tokio::test(start_paused = true)]
-async fn a_withdrawal_whose_fence_does_not_advance_shows_the_rewind() -> TestResult {
+async fn a_withdrawal_whose_session_key_does_not_advance_shows_the_rewind() -> TestResult {
     let etcd = FakeEtcd::new();
     let session = etcd.session(Duration::from_secs(10)).await?;
     let held = session.mutex("held").lock().await?;

@@ -5,7 +5,7 @@
 //!    hold, however it behaves.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
-//! 4. Open sessions that do nothing have only their lease, their fence key and its watch.
+//! 4. Open sessions that do nothing have only their lease, their session key and its watch.
 //!    Closed sessions leave nothing.
 //!
 //! `TENURE_STORMS` says how many seeds run, from `TENURE_FROM` on. A seed repeats its faults, but not the ids of leases
@@ -122,9 +122,10 @@ async fn run(seed: u64) {
     ledger.shutdown.cancel();
     timeout(PATIENCE, services.join_all()).await.unwrap_or_else(|_| panic!("{service:?} hangs"));
 
-    let is_fence = |key: &String| sessions.iter().any(|session| *key == format!("~session/{:x}", session.lease_id()));
+    let is_session_key =
+        |key: &String| sessions.iter().any(|session| *key == format!("~session/{:x}", session.lease_id()));
     let strays =
-        async || Some(keys(&client).await?.into_iter().filter(|key| !is_fence(key) && key != WRITTEN).collect());
+        async || Some(keys(&client).await?.into_iter().filter(|key| !is_session_key(key) && key != WRITTEN).collect());
     becomes(("keys", ledger.weather, &jobs, service), Some(vec![]), strays).await;
     becomes("watches", SESSIONS, async || etcd.watches()).await;
     for session in sessions {

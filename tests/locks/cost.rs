@@ -96,7 +96,7 @@ async fn a_release_wakes_as_many_as_there_are_permits_at_most() -> TestResult {
             let mut ticket = world.session().await?.semaphore("name", 2).enqueue().await?;
             waiting.push(tokio::spawn(async move { ticket.granted().await }));
         }
-        // Each session watches its fence key and its own place, and those who wait the two before them.
+        // Each session watches its session key and its own place, and those who wait the two before them.
         let mut watches = 10.0 + 10.0 + 8.0 * 2.0;
         for next in waiting {
             let before = world.settled_requests(watches).await;
@@ -125,7 +125,7 @@ async fn a_writer_s_release_costs_each_reader_one_read_at_most() -> TestResult {
             let mut ticket = world.session().await?.rwlock("name").enqueue_read().await?;
             reading.push(tokio::spawn(async move { ticket.granted().await }));
         }
-        // Each session watches its fence key and its own place, and those who wait the writer.
+        // Each session watches its session key and its own place, and those who wait the writer.
         let before = world.settled_requests(6.0 + 6.0 + 5.0).await;
         guard.unlock().await?;
         let mut guards = Vec::new();
@@ -224,7 +224,7 @@ async fn a_hand_off_adds_one_read_at_most() -> TestResult {
             let mut ticket = world.session().await?.mutex("name").enqueue().await?;
             waiting.push(tokio::spawn(async move { ticket.granted().await }));
         }
-        // Each session watches its fence key and its own place, and those who wait the two before them.
+        // Each session watches its session key and its own place, and those who wait the two before them.
         let watches = |sessions: u32| f64::from(2 * sessions + sessions.saturating_sub(1) + sessions.saturating_sub(2));
         for (left, next) in (1..=6).rev().zip(waiting) {
             let before = world.settled_requests(watches(left + 1)).await;
@@ -250,7 +250,7 @@ async fn a_hundred_waiters_of_a_session_cost_two_watches() -> TestResult {
         for _ in 0..100 {
             tickets.push(waiting.mutex("name").enqueue().await?);
         }
-        // Two fence keys, the holder's key on either session, and one watch for all hundred places.
+        // Two session keys, the holder's key on either session, and one watch for all hundred places.
         world.settled_requests(2.0 + 2.0 + 1.0).await;
         drop(tickets);
         guard.unlock().await?;

@@ -40,7 +40,7 @@ impl Waiters {
             waiters.visits.spawn(visit(session, wanted, waiters.served.clone()));
         }
         until("all are queued", async || world.keys("name/").await.len() == before + SESSIONS).await;
-        // Each session watches its fence key, its own key, and a predecessor.
+        // Each session watches its session key, its own key, and a predecessor.
         until("all know for whom they wait", async || world.watches().await >= (3 * SESSIONS) as f64).await;
         world.quiet_requests().await;
         assert!(waiters.served.lock().await.is_empty(), "{wanted:?}: somebody has passed the older keys");

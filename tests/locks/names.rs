@@ -118,7 +118,7 @@ async fn namespaces_keep_apart() -> TestResult {
         assert!(guards[2].key().starts_with("test/eu/a/"), "{}", guards[2].key());
         assert_eq!(guards[2].name(), "a");
         assert!(none.mutex("prod/a").try_lock().await?.is_none(), "the same lock by its full name");
-        assert_eq!(world.keys("prod/").await.len(), 2, "a place and a fence");
+        assert_eq!(world.keys("prod/").await.len(), 2, "a place and a session key");
         for guard in guards {
             guard.unlock().await?;
         }

@@ -454,9 +454,9 @@ async fn a_hold_is_verified_and_used_with_an_expired_token() -> TestResult {
     .await
 }
 
-/// The session's own watch, of its fence key, is a convenience: those who wait do without it.
+/// The session's own watch, of its session key, is a convenience: those who wait do without it.
 #[tokio::test]
-async fn a_fence_key_that_may_not_be_read_any_more_costs_no_wait() -> TestResult {
+async fn a_session_key_that_may_not_be_read_any_more_costs_no_wait() -> TestResult {
     on_etcd(async |world: &World| {
         enable_auth(world).await?;
         let (detour, holding) = (world.detour()?, session_as(world, "root").await?);
@@ -685,9 +685,9 @@ async fn a_registration_is_withdrawn_from_a_full_database() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let session = detour.session().await?;
-        let fence_key = world.keys("~session/").await.remove(0);
-        let fence = async || {
-            let found = world.client().get(fence_key.as_str(), None).await.expect("etcd answers");
+        let session_key = world.keys("~session/").await.remove(0);
+        let revision = async || {
+            let found = world.client().get(session_key.as_str(), None).await.expect("etcd answers");
             found.kvs()[0].mod_revision()
         };
         let registration = session.register("service/1", "old").await?;
@@ -699,9 +699,9 @@ async fn a_registration_is_withdrawn_from_a_full_database() -> TestResult {
         world.client().alarm(AlarmAction::Activate, AlarmType::Nospace, None).await?;
         soon("it is withdrawn", registration.withdraw()).await?;
         assert!(world.keys("service/").await.is_empty());
-        let before = fence().await;
+        let before = revision().await;
         world.client().alarm(AlarmAction::Deactivate, AlarmType::Nospace, None).await?;
-        until("the late write is void", async || fence().await > before).await;
+        until("the late write is void", async || revision().await > before).await;
         Ok(())
     })
     .await
@@ -737,9 +737,9 @@ async fn nothing_stays_of_a_lock_that_was_refused_for_lack_of_space() -> TestRes
     .await
 }
 
-/// To write a fence, one has to wait for space. The other holds of the session live on meanwhile.
+/// To rewrite the session key, one has to wait for space. The other holds of the session live on meanwhile.
 #[tokio::test]
-async fn a_place_that_cannot_fence_costs_no_other_hold() -> TestResult {
+async fn a_place_that_cannot_void_costs_no_other_hold() -> TestResult {
     on_etcd(async |world: &World| {
         const TTL: Duration = Duration::from_secs(2);
         let detour = world.detour()?;
@@ -764,9 +764,9 @@ async fn a_place_that_cannot_fence_costs_no_other_hold() -> TestResult {
     .await
 }
 
-/// The end of the session voids what may still be on its way, as a new fence would.
+/// The end of the session voids what may still be on its way, as a rewrite of the session key would.
 #[tokio::test]
-async fn a_place_that_cannot_fence_does_not_keep_its_session() -> TestResult {
+async fn a_place_that_cannot_void_does_not_keep_its_session() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let session = detour.session().await?;
@@ -789,14 +789,14 @@ async fn a_place_that_cannot_fence_does_not_keep_its_session() -> TestResult {
 /// Where there is no space the key goes at once. A request that may still be on its way is voided when there is some
 /// again, though its place left together with others of its queue.
 #[tokio::test]
-async fn a_place_that_could_not_fence_fences_later() -> TestResult {
+async fn a_place_that_could_not_void_voids_later() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let session = detour.session().await?;
         let mutex = session.mutex("name");
-        let fence_key = world.keys("~session/").await.remove(0);
-        let fence = async || {
-            let found = world.client().get(fence_key.as_str(), None).await.expect("etcd answers");
+        let session_key = world.keys("~session/").await.remove(0);
+        let revision = async || {
+            let found = world.client().get(session_key.as_str(), None).await.expect("etcd answers");
             found.kvs()[0].mod_revision()
         };
         let space = async |action| world.client().alarm(action, AlarmType::Nospace, None).await;
@@ -812,20 +812,20 @@ async fn a_place_that_could_not_fence_fences_later() -> TestResult {
             detour.link.reset().await;
             let guard = soon("the lock", locking).await??;
             if !has_written {
-                // The connection was only being made, or the fence had just changed: nothing can arrive late.
+                // The connection was only being made, or the session key had just changed: nothing can arrive late.
                 guard.unlock().await?;
                 continue;
             }
             let ticket = mutex.enqueue().await?;
-            let before = fence().await;
+            let before = revision().await;
             space(AlarmAction::Activate).await?;
             let mut unlocking = ByHand::new(guard.unlock());
             let progress = unlocking.poll(polls, Drops::AtOnce).await;
             drop((unlocking, ticket));
             equals("keys", 0, async || world.keys("name/").await.len()).await;
-            assert_eq!(fence().await, before, "there was space");
+            assert_eq!(revision().await, before, "there was space");
             space(AlarmAction::Deactivate).await?;
-            until("the fence", async || fence().await > before).await;
+            until("the rewrite", async || revision().await > before).await;
             if let Progress::Ready(unlocked) = progress {
                 unlocked?;
                 break;

@@ -295,7 +295,7 @@ async fn an_observer_never_goes_back_and_misses_no_vacancy() -> TestResult {
 
 /// A session that lives for long must not fill up with what it once waited for.
 #[tokio::test]
-async fn a_session_that_waited_often_watches_nothing_but_its_fence() -> TestResult {
+async fn a_session_that_waited_often_watches_nothing_but_its_session_key() -> TestResult {
     on_etcd(async |world| {
         let (session, other) = (world.etcd.session(LONG).await?, world.session().await?);
         for round in 0..50 {

@@ -256,7 +256,7 @@ async fn a_hold_that_ends_first_is_never_asked_and_watches_no_more() -> TestResu
     on_etcd(async |world| {
         let (session, operator) = (world.session().await?, world.session().await?);
         let guard = session.mutex("name").lock().await?;
-        // Two fence keys, and the hold once it is of age: no watch for a request that nobody waits for.
+        // Two session keys, and the hold once it is of age: no watch for a request that nobody waits for.
         equals("watches", 3.0, async || world.watches().await).await;
         let requested = guard.revocation_requested();
         let (dropped, mut waiting) = (ByHand::new(requested.clone()), ByHand::new(requested.clone()));

@@ -92,11 +92,11 @@ fn three_names_are_locked_in_one_revision_and_released_in_the_next() {
     assert_eq!(world.etcd.store.revision, before + 2);
 }
 
-/// With the condition on the newer fence, the batch would let a late request create its key.
+/// With the condition on the newer revision of the session key, the batch would let a late request create its key.
 #[test]
-fn requests_with_different_fences_share_no_transaction() {
+fn requests_with_different_session_key_revisions_share_no_transaction() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
-    play(&mut world, &[Acquire(0, Wait), MoveFence(0), Acquire(1, Wait), Advance(1), Advance(1)]);
+    play(&mut world, &[Acquire(0, Wait), RewriteSessionKey(0), Acquire(1, Wait), Advance(1), Advance(1)]);
     assert!(world.apply(Share(0, None)).is_none());
 }
 
@@ -133,7 +133,7 @@ fn a_list_of_the_past_from_another_history_grants_nothing() {
 fn requests_under_different_leases_share_no_transaction() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
     play(&mut world, &[Acquire(0, Wait), Deadline(0), Wipe, Renew(0), Acquire(1, Wait)]);
-    assert_eq!(world.packets[0].request.fence, world.packets[1].request.fence);
+    assert_eq!(world.packets[0].request.session_key_revision, world.packets[1].request.session_key_revision);
     assert!(world.apply(Share(0, None)).is_none());
 }
 

@@ -87,7 +87,7 @@ impl Queue {
                 Step::Enter => enter(EnterMode::Listing(limit)),
                 Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },
-                Step::Fence => Op::Fence,
+                Step::PutSessionKey => Op::PutSessionKey,
                 Step::CheckKind => Op::CheckKind,
             };
             self.place(id).has_request = true;
@@ -116,12 +116,12 @@ impl Queue {
             (Reply::Listed(listing), Op::CheckKind) => self.kind_checked(context, id, &listing),
             (Reply::Listed(listing), _) => self.peeked(context, id, &listing),
             (Reply::Declined(met), _) => self.declined(context, id, &met),
-            (Reply::Fenced(None), _) => self.take_step(id, Step::Fence),
-            (Reply::Fenced(Some(found)), _) if found < request.fence => {
+            (Reply::Voided(None), _) => self.take_step(id, Step::PutSessionKey),
+            (Reply::Voided(Some(found)), _) if found < request.session_key_revision => {
                 context.outputs.push(Output::EndLease(Loss::Rewound));
             }
-            (Reply::Fenced(Some(fence)) | Reply::Written { at: fence, .. }, _) => {
-                context.fence = context.fence.max(fence);
+            (Reply::Voided(Some(revision)) | Reply::Written { at: revision, .. }, _) => {
+                context.session_key_revision = context.session_key_revision.max(revision);
                 self.resume(context, id);
             }
             (Reply::Failed(Failure::Never), _) if place.stage == Stage::Holds => {}
@@ -251,7 +251,7 @@ impl Queue {
         }
     }
 
-    /// Lets a place go on when neither the fence nor another kind of lock is in its way.
+    /// Lets a place go on when neither the session key nor another kind of lock is in its way.
     fn resume(&mut self, context: &mut Context, id: PlaceId) {
         match *self.places[&id] {
             Place { stage: Stage::Enters, tries: Some(1..), .. } => self.take_step(id, Step::Try(0)),

@@ -1,9 +1,9 @@
 //! The one way out of a queue: for a release, a caller who gives up, a try that fails and a place that is refused.
 //!
 //! 1. A place waits for the reply to its last request before it leaves. The reply tells whether there is a key.
-//! 2. If a request that creates the key may still be on its way, the deletion also rewrites the fence. If etcd refuses
-//!    that, the key is deleted at once, and again with the fence later.
-//! 3. A key is used again only if no request for it can be on its way. The fence is not enough for that, because a
+//! 2. If a request that creates the key may still be on its way, the deletion also rewrites the session key. If etcd refuses
+//!    that, the key is deleted at once, and again later with the rewrite.
+//! 3. A key is used again only if no request for it can be on its way. A rewrite is not enough for that, because a
 //!    rewind can bring the old one back.
 
 use std::mem::take;
@@ -11,7 +11,7 @@ use std::mem::take;
 use super::{Context, Place, Queue, Stage};
 use crate::engine::line::Absence;
 use crate::engine::messages::{
-    Cause, Deletion, End, Failure, HandOver, Op, Output, PlaceEvent, PlaceId, Reply, Request, fence_proves_rewind,
+    Cause, Deletion, End, Failure, HandOver, Op, Output, PlaceEvent, PlaceId, Reply, Request, rewrite_proves_rewind,
 };
 use crate::error::Loss;
 
@@ -42,7 +42,7 @@ impl Queue {
     pub(super) fn leave(&mut self, context: &mut Context, id: PlaceId) {
         self.place(id).failures = 0;
         match &*self.places[&id] {
-            Place { may_reappear: true, key, .. } => self.exits.fenced.push_back(key.clone()),
+            Place { may_reappear: true, key, .. } => self.exits.voiding.push_back(key.clone()),
             Place { may_exist: true, key, .. } => self.exits.plain.push_back(key.clone()),
             _ => self.forget(context, id),
         }
@@ -56,30 +56,30 @@ impl Queue {
     pub(super) fn send_deletions(&mut self, context: &mut Context) {
         let size = self.chunk_size(context);
         loop {
-            let (keys, fence) = if !self.exits.fenced.is_empty() {
-                (&mut self.exits.fenced, true)
+            let (keys, voids) = if !self.exits.voiding.is_empty() {
+                (&mut self.exits.voiding, true)
             } else if !self.exits.plain.is_empty() && self.exits.chunks.len() < CHUNKS {
                 (&mut self.exits.plain, false)
             } else {
                 return;
             };
             let keys: Vec<_> = keys.drain(..size.min(keys.len())).collect();
-            let request = self.send(context, self.owners[&keys[0]], Op::Leave { keys, fence });
-            if !fence {
+            let request = self.send(context, self.owners[&keys[0]], Op::Leave { keys, voids });
+            if !voids {
                 self.exits.chunks.push(request);
             }
         }
     }
 
     pub(super) fn deletion_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
-        let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
+        let Op::Leave { ref keys, voids } = request.op else { unreachable!("{request:?} deletes nothing") };
         self.exits.chunks.retain(|chunk| *chunk != request.id);
         let Reply::Written { at, existed } = reply else { return self.delete_again(request, &reply) };
-        if fence && fence_proves_rewind(request.fence, at) {
+        if voids && rewrite_proves_rewind(request.session_key_revision, at) {
             return context.outputs.push(Output::EndLease(Loss::Rewound));
         }
-        if fence {
-            context.fence = context.fence.max(at);
+        if voids {
+            context.session_key_revision = context.session_key_revision.max(at);
         }
         for (key, existed) in keys.iter().zip(existed) {
             let id = self.owners[key];
@@ -90,8 +90,8 @@ impl Queue {
             self.gone(context, key, Absence { until: at, at });
             let deletion = if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey };
             context.tell(id, PlaceEvent::Left(deletion));
-            if may_reappear && !fence {
-                self.exits.fenced.push_back(key.clone());
+            if may_reappear && !voids {
+                self.exits.voiding.push_back(key.clone());
             } else {
                 self.forget(context, id);
             }
@@ -100,19 +100,19 @@ impl Queue {
 
     /// Puts the keys of a deletion that has failed back, in front of the others.
     fn delete_again(&mut self, request: &Request, reply: &Reply) {
-        let Op::Leave { ref keys, fence } = request.op else { unreachable!("{request:?} deletes nothing") };
+        let Op::Leave { ref keys, voids } = request.op else { unreachable!("{request:?} deletes nothing") };
         let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
-        // Without space, the fence is refused anyway. Before 3.5.7, etcd then refuses every transaction, and deletes
+        // Without space, the rewrite is refused anyway. Before 3.5.7, etcd then refuses every transaction, and deletes
         // single keys.
-        let lacks_space_for_fence = fence && matches!(reply, Reply::Failed(Failure::Full));
-        if is_refused && !lacks_space_for_fence && keys.len() > 1 {
+        let lacks_space_for_rewrite = voids && matches!(reply, Reply::Failed(Failure::Full));
+        if is_refused && !lacks_space_for_rewrite && keys.len() > 1 {
             self.exits.refused = Some(keys.len());
         }
-        if fence && is_refused {
+        if voids && is_refused {
             // More than one request will delete these keys.
             self.may_come_late(request);
         }
-        let again = if fence && !is_refused { &mut self.exits.fenced } else { &mut self.exits.plain };
+        let again = if voids && !is_refused { &mut self.exits.voiding } else { &mut self.exits.plain };
         for key in keys.iter().rev() {
             again.push_front(key.clone());
         }

@@ -6,7 +6,7 @@ use super::world::{CLUSTER, Packet, World};
 use crate::engine::Engine;
 use crate::engine::messages::{Failure, HandOver, Notice, Op, Reply, WaitMode};
 use crate::engine::retry_tokens::RetryTokens;
-use crate::name::{Revision, fence_key};
+use crate::name::{Revision, session_key};
 use crate::testing::fake::model::Model;
 
 #[derive(Clone, Copy, Debug)]
@@ -47,8 +47,8 @@ pub(in crate::engine) enum Event {
     Renew(usize),
     Deadline(usize),
     Revoke(usize),
-    MoveFence(usize),
-    DeleteFence(usize),
+    RewriteSessionKey(usize),
+    DeleteSessionKey(usize),
     PutOdd(usize, u8),
 
     Straggle(usize),
@@ -100,7 +100,7 @@ impl World {
             Event::Renew(s) if self.sessions[s].engine.is_none() => self.grant_lease(s),
             Event::Renew(s) => self.living_lease(s).is_none().then(|| self.lose_lease(s))?,
             Event::Deadline(s) => self.lose_lease(s),
-            Event::Revoke(s) | Event::MoveFence(s) | Event::DeleteFence(s) | Event::PutOdd(s, _) => {
+            Event::Revoke(s) | Event::RewriteSessionKey(s) | Event::DeleteSessionKey(s) | Event::PutOdd(s, _) => {
                 self.of_lease(s, event)?
             }
             Event::Straggle(n) => {
@@ -174,7 +174,7 @@ impl World {
 
     fn of_packet(&mut self, p: usize, event: Event) -> Option<()> {
         let Packet { session: s, request, sent, reply } = remove(&mut self.packets, p)?;
-        let puts = matches!(request.op, Op::Enter { .. } | Op::Fence | Op::Leave { fence: true, .. });
+        let puts = matches!(request.op, Op::Enter { .. } | Op::PutSessionKey | Op::Leave { voids: true, .. });
         let reply = match (event, reply) {
             (Event::Advance(_), None) if self.is_full && puts => Reply::Failed(Failure::Full),
             (Event::Advance(_), None) => {
@@ -245,17 +245,17 @@ impl World {
         self.report(s, Engine::interrupted);
     }
 
-    /// Checks the history by the revision, the fence and the keys of the lease.
+    /// Checks the history by the revision, the session key and the keys of the lease.
     fn audit(&mut self, s: usize) {
         self.sessions[s].stream.state = StreamState::Open;
         self.sessions[s].idle_reads = 0;
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
         let session = &mut self.sessions[s];
         let Some(engine) = &mut session.engine else { return };
-        let fence = engine.fence();
+        let known = engine.session_key_revision();
         let mut own = self.etcd.store.live.values().filter(|record| record.lease == session.lease);
         if own.any(|record| match record.key[0] {
-            b'~' => record.modified < fence,
+            b'~' => record.modified < known,
             _ if engine.has_created(&record.key) => false,
             _ => session.numbers.strange_until(&record.key, session.lease) >= Some(record.created),
         }) {
@@ -273,7 +273,7 @@ impl World {
                 self.ledger.taken.extend(own.map(|record| (record.key.clone(), record.created)));
                 self.write(|etcd| etcd.end_lease(lease));
             }
-            Event::MoveFence(_) => etcd::put(&mut self.etcd, &[fence_key("", lease)], lease),
+            Event::RewriteSessionKey(_) => etcd::put(&mut self.etcd, &[session_key("", lease)], lease),
             Event::PutOdd(_, shape) => {
                 let (keys, lease) = match shape {
                     0 => (vec![format!("q/{n:x}"), format!("q/{n:x}0")], 0),
@@ -287,7 +287,7 @@ impl World {
                 etcd::put(&mut self.etcd, &keys, lease);
                 self.odd.extend(keys);
             }
-            _ => etcd::delete(&mut self.etcd, fence_key("", lease).as_bytes()),
+            _ => etcd::delete(&mut self.etcd, session_key("", lease).as_bytes()),
         }
         Some(())
     }

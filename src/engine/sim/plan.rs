@@ -34,11 +34,11 @@ pub(in crate::engine) enum Fault {
     Break,
     Cancel,
     Deadline,
-    /// The fence moves, the database is full, a request or a watch is refused.
+    /// The session key is rewritten, the database is full, a request or a watch is refused.
     Refusal,
     /// Keys further down, two keys of one revision, keys on the lease of a session, and compactions.
     Oddity,
-    /// Keys and fences are deleted, and leases revoked.
+    /// Keys of places and session keys are deleted, and leases revoked.
     Operator,
     Rewind,
 }

@@ -144,9 +144,9 @@ impl World {
             Fault::Cancel => &[Release(t, HandOver::AtOnce)],
             Fault::Deadline => &[Deadline(s)],
             Fault::Refusal if rng.u8(..8) == 0 => &[Deny(s), Fail(p, Failure::Never)],
-            Fault::Refusal => &[MoveFence(s), Fill, Fail(p, Failure::Full), Share(s, Some(Failure::Never))],
+            Fault::Refusal => &[RewriteSessionKey(s), Fill, Fail(p, Failure::Full), Share(s, Some(Failure::Never))],
             Fault::Oddity => &[PutOdd(s, rng.u8(..9)), PutOdd(s, rng.u8(..9)), PutOdd(s, rng.u8(..9)), Compact],
-            Fault::Operator => &[DeleteKey(t), DeleteKey(t), Resign(t), DeleteFence(s), Revoke(s)],
+            Fault::Operator => &[DeleteKey(t), DeleteKey(t), Resign(t), DeleteSessionKey(s), Revoke(s)],
             Fault::Rewind => &[Save, Save, Save, Restore, Restore, RestoreAhead, Wipe],
         };
         rng.choice(events).copied()

@@ -15,7 +15,7 @@ use crate::engine::messages::{End, EngineConfig, Limits, Output, PlaceEvent, Pla
 use crate::engine::retry_tokens::RetryTokens;
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
-use crate::name::{Key, KeyNumbers, Name, Revision, fence_key};
+use crate::name::{Key, KeyNumbers, Name, Revision, session_key};
 use crate::session::watch::Scope;
 use crate::testing::fake::model::Model;
 
@@ -157,17 +157,17 @@ impl World {
         let is_long = self.plan.limits.long < Limits::USUAL.long;
         let digits = if is_long { [0, 0x010, 0x004, 0x100][self.last_id as usize % 4] } else { 0 };
         let lease = self.last_id + (digits << 24);
-        let fence_key = fence_key("", lease);
+        let session_key = session_key("", lease);
         etcd::grant(&mut self.etcd, lease);
-        etcd::put(&mut self.etcd, std::slice::from_ref(&fence_key), lease);
+        etcd::put(&mut self.etcd, std::slice::from_ref(&session_key), lease);
         let Plan { is_direct, limits, .. } = self.plan;
-        let config = EngineConfig { lease, fence_key, fence_value: "".into(), is_direct, limits };
+        let config = EngineConfig { lease, session_key, session_key_value: "".into(), is_direct, limits };
         let session = &mut self.sessions[s];
         session.lease = lease;
         session.part = None;
         session.retry_tokens = RetryTokens::FULL;
         let mut engine = Engine::new(config, session.numbers.clone());
-        engine.learn_fence(self.etcd.store.revision);
+        engine.learn_session_key_revision(self.etcd.store.revision);
         session.engine = Some(engine);
         self.hear(s, self.sessions[s].history, self.etcd.store.revision);
     }

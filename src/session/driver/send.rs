@@ -140,7 +140,7 @@ fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: E
     if status.ended.is_none() {
         status.error = Some(Box::new(error.with_size(place.wish.value.len())));
     }
-    let key_stays = matches!((&request.op, failure), (Op::Leave { fence: false, .. }, Failure::Never | Failure::Full));
+    let key_stays = matches!((&request.op, failure), (Op::Leave { voids: false, .. }, Failure::Never | Failure::Full));
     if !key_stays {
         return;
     }

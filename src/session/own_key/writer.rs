@@ -1,6 +1,6 @@
 //! Writes one key of the session repeatedly, and never overwrites a newer write.
 //!
-//! 1. Each write demands that the key is unchanged since the last write, and that the fence is unchanged. So a late
+//! 1. Each write demands that the key is unchanged since the last write, and that the session key is unchanged. So a late
 //!    write cannot overwrite a newer one, and cannot create the key again after its deletion.
 //! 2. If a future is dropped while its request is on its way, the outcome is unknown. The next write finds it out.
 
@@ -155,19 +155,19 @@ impl KeyWriter {
     }
 
     async fn send(&self, core: &Core, lease: &Lease, value: &[u8]) -> Result<TxnResponse, CallError> {
-        let fence = core.fence_key(lease.id);
+        let session_key = core.session_key(lease.id);
         let conditions = [
-            Compare::mod_revision(fence.as_str(), CompareOp::Equal, lease.fence()),
+            Compare::mod_revision(session_key.as_str(), CompareOp::Equal, lease.session_key_revision()),
             Compare::mod_revision(self.key.as_str(), CompareOp::Equal, self.modified),
         ];
         let put = TxnOp::put(self.key.as_str(), value, Some(PutOptions::new().with_lease(lease.id)));
         let own = TxnOp::get(self.key.as_str(), None);
-        let fence = TxnOp::get(fence, Some(GetOptions::new().with_keys_only()));
+        let session_key = TxnOp::get(session_key, Some(GetOptions::new().with_keys_only()));
         let mut kv = core.kv.clone();
-        core.call(kv.txn(Txn::new().when(conditions).and_then([put]).or_else([own, fence]))).await
+        core.call(kv.txn(Txn::new().when(conditions).and_then([put]).or_else([own, session_key]))).await
     }
 
-    /// Takes over what the reply to a write says about the key and the fence. Fails if a missing fence cannot be written.
+    /// Takes over what the reply to a write says about the key and the session key. Fails if a missing session key cannot be written.
     async fn account(
         &mut self,
         core: &Core,
@@ -185,18 +185,18 @@ impl KeyWriter {
         }
         let mut found = found(reply);
         let own = found.next().flatten();
-        let fence = found.next().flatten();
-        match fence {
-            Some(fence) => lease.learn_fence(fence.mod_revision()),
+        let session_key = found.next().flatten();
+        match session_key {
+            Some(session_key) => lease.learn_session_key_revision(session_key.mod_revision()),
             None => {
-                core.rewrite_fence(lease).await?;
+                core.rewrite_session_key(lease).await?;
             }
         }
         let created = replace(&mut self.created, 0);
         let modified = replace(&mut self.modified, 0);
         let is_ours = |own: &KeyValue| [self.lease, self.earlier_lease].contains(&lease_of(own)) && lease_of(own) != 0;
         Ok(match own {
-            // The key does not exist yet. Only the fence had changed.
+            // The key does not exist yet. Only the session key had changed.
             None if modified == 0 => WriteOutcome::Again,
             None => WriteOutcome::Failed(Unwritten::Deleted),
             Some(own) if own.mod_revision() != modified && !is_ours(&own) => {
@@ -222,32 +222,32 @@ impl KeyWriter {
             return Ok(true);
         }
         let mut delays = backoff::delays();
-        let mut may_fence = true;
+        let mut may_void = true;
         let begun = Instant::now();
         let mut on = lease.id;
         let earlier = self.earlier_lease;
         loop {
             // If the answer to a write was lost, we do not know the revision of the key. And if that write is still on
-            // its way, it must not create the key again: the new fence key prevents that.
+            // its way, it must not create the key again: the rewritten session key prevents that.
             let by_lease = self.unsure || self.may_exist;
             let stands = if by_lease {
                 Compare::lease(self.key.as_str(), CompareOp::Equal, on)
             } else {
                 Compare::mod_revision(self.key.as_str(), CompareOp::Equal, self.modified)
             };
-            let fence = (self.unsure && may_fence).then(|| core.fence_op(lease.id));
+            let session_key = (self.unsure && may_void).then(|| core.session_key_op(lease.id));
             let delete = TxnOp::delete(self.key.as_str(), None);
-            let ops: Vec<_> = fence.clone().into_iter().chain([delete]).collect();
+            let ops: Vec<_> = session_key.clone().into_iter().chain([delete]).collect();
             let find = TxnOp::get(self.key.as_str(), Some(GetOptions::new().with_keys_only()));
-            let otherwise: Vec<_> = [find].into_iter().chain(fence).collect();
+            let otherwise: Vec<_> = [find].into_iter().chain(session_key).collect();
             let txn = Txn::new().when([stands]).and_then(ops).or_else(otherwise);
             let mut kv = core.kv.clone();
-            let known = lease.fence();
+            let known = lease.session_key_revision();
             match core.call(kv.txn(txn)).await {
                 Ok(reply) => {
                     let at = reply.header().map_or(0, |header| header.revision());
-                    if self.unsure && may_fence {
-                        lease.fence_rewritten(known, at);
+                    if self.unsure && may_void {
+                        lease.session_key_rewritten(known, at);
                     }
 
                     // If the write that moves the key was not applied, it is still on the earlier lease.
@@ -257,7 +257,7 @@ impl KeyWriter {
                     }
                     let other = found(&reply).next().flatten();
                     core.remember_change(lease, &self.key, other.map_or(at, |other| other.mod_revision()));
-                    return Ok(!self.unsure || may_fence);
+                    return Ok(!self.unsure || may_void);
                 }
                 Err(error) => {
                     self.unsure |= error.may_come_late();
@@ -267,7 +267,7 @@ impl KeyWriter {
                             let _ = core.reauthenticate().await;
                         }
                         Verdict::Never if begun.elapsed() > lease.ttl => return Err(core.failed(error)),
-                        Verdict::Exhausted | Verdict::Never => may_fence = false,
+                        Verdict::Exhausted | Verdict::Never => may_void = false,
                         Verdict::Again | Verdict::Unknown => {}
                     }
                 }

@@ -106,8 +106,8 @@ impl Isolation {
 /// refuses the first key on it.
 async fn same_cluster(core: &Core) -> Result<()> {
     let lease = core.lease().await?;
-    let fence = &core.fence_key(lease.id);
-    let found = core.read(|mut kv| async move { kv.get(fence.as_str(), None).await }).await?;
+    let session_key = &core.session_key(lease.id);
+    let found = core.read(|mut kv| async move { kv.get(session_key.as_str(), None).await }).await?;
     if found.kvs().is_empty() && lease.loss().is_none() {
         return Err(unusable("the endpoints are of another cluster than the client's"));
     }

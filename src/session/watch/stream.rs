@@ -111,12 +111,12 @@ enum Probe {
 }
 
 async fn open(core: &Core, token: WatchToken, epoch: Epoch) -> Result<Stream, String> {
-    // A stream opens with its first watch. Every session watches its fence key.
+    // A stream opens with its first watch. Every session watches its session key.
     let (id, key) = {
         let mut state = core.watches.lock();
-        let WatchTable { fence_watch, watches, .. } = &mut *state;
-        let (key, _) = fence_watch.as_ref().expect("a session has a lease before a stream");
-        let watch = watches.get_mut(key).expect("the watch of the fence key is kept even if etcd refuses it");
+        let WatchTable { session_key_watch, watches, .. } = &mut *state;
+        let (key, _) = session_key_watch.as_ref().expect("a session has a lease before a stream");
+        let watch = watches.get_mut(key).expect("the watch of the session key is kept even if etcd refuses it");
         watch.sent = true;
         (watch.id, key.clone())
     };
@@ -267,7 +267,7 @@ impl Stream {
     /// Handles a watch that etcd refused. A missing permission is final. After any other reason, a new stream may help.
     fn refused(&mut self, core: &Core, id: i64, reason: &str) -> Result<(), String> {
         let mut state = core.watches.lock();
-        let WatchTable { ids, fence_watch, watches, surplus, doubted, .. } = &mut *state;
+        let WatchTable { ids, session_key_watch, watches, surplus, doubted, .. } = &mut *state;
         // etcd does not answer when a watch is cancelled that does not exist.
         if !self.cancelling.remove(&id) {
             surplus.retain(|other| *other != id);
@@ -277,12 +277,12 @@ impl Stream {
             *doubted = Some(key);
             return Err(reason.to_owned());
         }
-        if fence_watch.as_ref().is_some_and(|(fence_watch, _)| *fence_watch == key) {
+        if session_key_watch.as_ref().is_some_and(|(session_key_watch, _)| *session_key_watch == key) {
             // The session also notices the end of its lease by other signs, but later. The next stream requests this
             // watch again.
             watches.get_mut(&key).expect("it has an id").sent = false;
             drop(state);
-            tracing::warn!(reason = &*printable(reason), "the session's fence key cannot be watched");
+            tracing::warn!(reason = &*printable(reason), "the session key cannot be watched");
             return Ok(());
         }
         drop(state);
@@ -292,7 +292,7 @@ impl Stream {
 
     fn send_probe(&mut self, watches: &Watches, floor: Revision) {
         let mut state = watches.lock();
-        let Some((key, _)) = state.fence_watch.clone() else { return };
+        let Some((key, _)) = state.session_key_watch.clone() else { return };
         state.last_id += 1;
         let id = state.last_id;
         self.probe = Probe::Sent { id, floor };

@@ -32,8 +32,8 @@ impl<'a> Deletions<'a> {
 
     /// Whether the key was deleted together with its lease.
     pub(super) fn is_with_lease(&self, life: &Life, revision: i64) -> bool {
-        let fence = Facts::fence_of(&life.key);
-        let deletions = fence.and_then(|fence| self.0.get(fence.as_str())).into_iter().flatten();
+        let session_key = Facts::session_key_of(&life.key);
+        let deletions = session_key.and_then(|session_key| self.0.get(session_key.as_str())).into_iter().flatten();
         deletions.into_iter().any(|deletion| deletion.revision == revision)
     }
 }

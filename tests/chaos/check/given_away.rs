@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use super::{Facts, Life, SCHEDULING};
 use crate::history::{DIRECTOR, Nanos, SECOND, What, lease_of};
 
-/// Where a session's fence key lies: it goes with the lease, and with nothing else.
-const FENCES: &str = "chaos/~session/";
+/// Where a session key lies: it goes with the lease, and with nothing else.
+const SESSION_KEYS: &str = "chaos/~session/";
 
 /// After these a leader may wake that is none.
 const FREEZES: [&str; 6] =
@@ -40,7 +40,7 @@ pub(super) fn leases(facts: &Facts) -> HashMap<i64, Nanos> {
         }
     }
     let given_away = |(at, keys): &(Nanos, Vec<&str>)| {
-        let lease = keys.iter().find_map(|key| i64::from_str_radix(key.strip_prefix(FENCES)?, 16).ok())?;
+        let lease = keys.iter().find_map(|key| i64::from_str_radix(key.strip_prefix(SESSION_KEYS)?, 16).ok())?;
         let deadline = *deadlines.get(&lease).filter(|_| !facts.is_revoked(lease))?;
         // The director's watch can be on a member that is seconds behind. Then a holder hears of it first.
         let since = missed(facts, keys).chain([*at]).filter(|heard| *heard < deadline).filter_map(|heard| {

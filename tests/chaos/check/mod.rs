@@ -226,7 +226,7 @@ impl Facts {
     }
 
     /// The key that goes with the lease of another, and with nothing else.
-    pub(crate) fn fence_of(key: &str) -> Option<String> {
+    pub(crate) fn session_key_of(key: &str) -> Option<String> {
         lease_of(key).map(|lease| format!("{NAMESPACE}~session/{lease:x}"))
     }
 

@@ -10,8 +10,8 @@ pub struct SameRequests {
     client: Client,
     lease: i64,
     value: Vec<u8>,
-    fence: String,
-    fence_revision: i64,
+    session_key: String,
+    session_key_revision: i64,
 }
 
 impl SameRequests {
@@ -22,9 +22,9 @@ impl SameRequests {
         let value = client.get(guard.key(), None).await?.kvs()[0].value().to_vec();
         guard.unlock().await?;
 
-        let fence = format!("~session/{lease:x}");
-        let fence_revision = client.get(&*fence, None).await?.kvs()[0].mod_revision();
-        Ok(Self { client, lease, value, fence, fence_revision })
+        let session_key = format!("~session/{lease:x}");
+        let session_key_revision = client.get(&*session_key, None).await?.kvs()[0].mod_revision();
+        Ok(Self { client, lease, value, session_key, session_key_revision })
     }
 
     /// Locks and unlocks `name`. Returns how long each of the two took.
@@ -42,13 +42,13 @@ impl SameRequests {
     fn enter(&self, name: &str, key: &str) -> Txn {
         Txn::new()
             .when([
-                Compare::mod_revision(&*self.fence, CompareOp::Equal, self.fence_revision),
+                Compare::mod_revision(&*self.session_key, CompareOp::Equal, self.session_key_revision),
                 Compare::create_revision(key, CompareOp::Equal, 0),
             ])
             .and_then([
                 TxnOp::get(format!("{name}/"), Some(GetOptions::new().with_prefix().with_limit(2))),
                 TxnOp::put(key, self.value.clone(), Some(PutOptions::new().with_lease(self.lease))),
             ])
-            .or_else([key, &*self.fence].map(|key| TxnOp::get(key, Some(GetOptions::new().with_keys_only()))))
+            .or_else([key, &*self.session_key].map(|key| TxnOp::get(key, Some(GetOptions::new().with_keys_only()))))
     }
 }
