@@ -141,7 +141,7 @@ async fn lead(name: String, term: Arc<Leadership>) {
         }
     };
     let written: anyhow::Result<()> = written.await;
-    // After a hand-over this line is not reached, because the work was dropped.
+    // After a transfer this line is not reached, because the work was dropped.
     println!("{name} leads no longer: {written:?}");
 }
 

@@ -36,7 +36,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use self::line::Absence;
-use self::messages::{EngineConfig, HandOver, Notice, Output, PlaceId, Reply, Request, Wish};
+use self::messages::{EngineConfig, HandOff, Notice, Output, PlaceId, Reply, Request, Wish};
 use self::queue::{Context, Queue};
 use self::retry_tokens::{RetryKind, RetryTokens};
 use crate::name::{Key, KeyNumbers, Revision};
@@ -89,8 +89,8 @@ impl Engine {
     }
 
     /// Ends a hold or a wait, and deletes its key. Does nothing if the place has ended.
-    pub(crate) fn release(&mut self, place: PlaceId, key: &Key, hand_over: HandOver) {
-        self.report(key, |queue, context| queue.release(context, place, hand_over));
+    pub(crate) fn release(&mut self, place: PlaceId, key: &Key, hand_off: HandOff) {
+        self.report(key, |queue, context| queue.release(context, place, hand_off));
     }
 
     /// Asks to hedge the request of a place, because a member may hang. The first answer counts.

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::clock::{Deadline, Moment};
-use crate::engine::messages::HandOver;
+use crate::engine::messages::HandOff;
 use crate::error::{Loss, Result};
 use crate::session::Session;
 use crate::session::driver::claim::Claim;
@@ -84,7 +84,7 @@ enum Writes {
     /// holder waits until the key is deleted.
     Open(usize),
     /// The hold was released in this way, and no write begins any more.
-    Closed(HandOver),
+    Closed(HandOff),
 }
 
 impl Guard {
@@ -112,7 +112,7 @@ impl Guard {
     /// then get only the prefix `NAME/`, with which no fenced transaction succeeds.
     #[must_use]
     pub fn key(&self) -> &str {
-        // After the release this counts nothing, and the way of the hand-over is decided.
+        // After the release this counts nothing, and the way of the hand-off is decided.
         self.hold.begin_write();
         if self.hold.was_handed_over() { self.hold.place.wish.name.prefix() } else { self.key_without_effect() }
     }

@@ -34,7 +34,7 @@ impl Leadership {
     /// [`candidates`](super::Election::candidates) lists the identities. If several candidates have the same one, the
     /// oldest is chosen.
     ///
-    /// **Before the hand-over**, stop the part of your work that must not overlap with the next leader's: the term ends
+    /// **Before the transfer**, stop the part of your work that must not overlap with the next leader's: the term ends
     /// just before the last request is sent. A [`run`](super::Election::run) then drops its work and campaigns again.
     ///
     /// **Candidates before the chosen one** have to queue again at the back. First all of them must agree, within a
@@ -49,7 +49,7 @@ impl Leadership {
     /// You still lead after these errors; [`is_valid`](crate::Guard::is_valid) confirms it:
     ///
     /// - [`Error::NotACandidate`] if there is no such candidate. If the candidate leaves at the very moment of the
-    ///   hand-over, you get the same error, but the term has ended, and the next candidate in the queue leads.
+    ///   transfer, you get the same error, but the term has ended, and the next candidate in the queue leads.
     /// - [`Error::CannotBeAsked`] if a candidate that has to move does not answer.
     /// - Any other error if etcd does not answer before the last request.
     ///

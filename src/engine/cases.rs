@@ -4,7 +4,7 @@
 mod crowds;
 mod tries;
 
-use super::messages::HandOver::{AfterDeletion, AtOnce};
+use super::messages::HandOff::{AfterDeletion, AtOnce};
 use super::messages::WaitMode::{Try, TryAfterList, Wait};
 use super::messages::{Failure, Limits, Notice, Op};
 use super::rule::Rule;

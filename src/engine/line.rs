@@ -109,7 +109,7 @@ impl Line {
     }
 
     /// The holder of this key has handed over.
-    pub(super) fn hand_over(&mut self, key: &Key) {
+    pub(super) fn hand_off(&mut self, key: &Key) {
         let known = self.index.get_mut(key).expect("the line has the key of every holder");
         let entry = (known.listed.created, key.clone());
         let before = replace(&mut known.row, Row::HandedOver);

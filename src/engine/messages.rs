@@ -76,7 +76,7 @@ pub(crate) enum WaitMode {
 
 /// When the next place may hold after a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HandOver {
+pub(crate) enum HandOff {
     AtOnce,
     /// A late write of the holder can still succeed, until its key is deleted.
     AfterDeletion,

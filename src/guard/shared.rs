@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::{Guard, Hold, Writes};
-use crate::engine::messages::HandOver;
+use crate::engine::messages::HandOff;
 use crate::error::Loss;
 use crate::session::Session;
 use crate::sync::lock;
@@ -34,19 +34,19 @@ impl Hold {
 
     /// Returns whether the hold was released so that the next holder need not wait for the deletion of the key.
     pub(super) fn was_handed_over(&self) -> bool {
-        self.place.wish.rule.hands_over() && matches!(*lock(&self.writes), Writes::Closed(HandOver::AtOnce))
+        self.place.wish.rule.hands_over() && matches!(*lock(&self.writes), Writes::Closed(HandOff::AtOnce))
     }
 
     /// Lets no write begin any more, and returns when the next holder may begin.
-    fn close_writes(&self) -> HandOver {
+    fn close_writes(&self) -> HandOff {
         let mut writes = lock(&self.writes);
-        let hand_over = match *writes {
-            Writes::Open(0) => HandOver::AtOnce,
-            Writes::Open(_) => HandOver::AfterDeletion,
-            Writes::Closed(hand_over) => hand_over,
+        let hand_off = match *writes {
+            Writes::Open(0) => HandOff::AtOnce,
+            Writes::Open(_) => HandOff::AfterDeletion,
+            Writes::Closed(hand_off) => hand_off,
         };
-        *writes = Writes::Closed(hand_over);
-        hand_over
+        *writes = Writes::Closed(hand_off);
+        hand_off
     }
 
     /// Ends the hold, and has its key deleted.

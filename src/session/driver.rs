@@ -31,7 +31,7 @@ use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::batch::Batch;
 use crate::engine::messages::{
-    End, EngineConfig, HandOver, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK, WaitMode, Wish,
+    End, EngineConfig, HandOff, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK, WaitMode, Wish,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -83,7 +83,7 @@ impl Core {
     fn take_place(&self, running: &mut RunningEngine, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Arc<PlaceView> {
         // They would be in its way.
         for place in running.given_up.remove(wish.name.as_str()).into_iter().flatten() {
-            running.engine.release(place.id, &place.key, HandOver::AtOnce);
+            running.engine.release(place.id, &place.key, HandOff::AtOnce);
         }
         let mut sealed = None;
         let (id, key) = running.engine.acquire(wish, |key| {
@@ -119,15 +119,15 @@ impl Core {
     }
 
     /// Ends a hold or a wait, and deletes its key.
-    pub(crate) fn release(self: &Arc<Self>, place: &PlaceView, hand_over: HandOver) {
-        self.report_under(Some(&place.lease), |running| running.engine.release(place.id, &place.key, hand_over));
+    pub(crate) fn release(self: &Arc<Self>, place: &PlaceView, hand_off: HandOff) {
+        self.report_under(Some(&place.lease), |running| running.engine.release(place.id, &place.key, hand_off));
     }
 
     /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
     pub(super) fn give_up(self: &Arc<Self>, place: &Arc<PlaceView>) {
         let Wish { name, rule, mode, .. } = &*place.wish;
         if *mode != WaitMode::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
-            self.release(place, HandOver::AtOnce);
+            self.release(place, HandOff::AtOnce);
             return share_woken_task();
         }
         self.report_under(Some(&place.lease), |running| {

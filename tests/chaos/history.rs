@@ -201,7 +201,7 @@ pub(crate) struct Seen {
     pub(crate) value: String,
 }
 
-/// What became of a hand-over.
+/// What became of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     Done,

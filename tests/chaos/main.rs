@@ -1,7 +1,7 @@
 //! Random faults on a real cluster: the promises hold for real processes, too.
 //!
 //! Four worker processes use every kind of lock, several locks at once, numbers, elections with and without priorities,
-//! hand-overs, requests to release and observers. The commands `tenure` and `etcdctl` take part.
+//! transfers, requests to release and observers. The commands `tenure` and `etcdctl` take part.
 //! The cluster has three members. Members, workers
 //! and their connections are killed, paused, cut and slowed down, and the database is full for a while. One worker
 //! reaches the cluster through etcd's own `grpc-proxy`, another one through its `gateway`, and a third through proxies

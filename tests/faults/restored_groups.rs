@@ -1,4 +1,4 @@
-//! etcd's history is rewound: groups, partitions, requests, hand-overs of the leadership, viewers and the command start
+//! etcd's history is rewound: groups, partitions, requests, transfers of the leadership, viewers and the command start
 //! afresh from what is true now. `restored_locks.rs` tests the same for locks and observers.
 
 use std::collections::BTreeMap;

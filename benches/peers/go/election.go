@@ -48,8 +48,8 @@ func observe(ctx context.Context, s *concurrency.Session, pfx string) *observed 
 
 func runElection(name string, args []string) (*env, error) {
 	fs, s := flags(name)
-	n := fs.Int("n", 300, "hand-overs measured")
-	warm := fs.Int("warmup", 20, "hand-overs before measuring")
+	n := fs.Int("n", 300, "hand-offs measured")
+	warm := fs.Int("warmup", 20, "hand-offs before measuring")
 	hold := fs.Duration("hold", 0, "how long a leader stays before it resigns")
 	candidates := fs.Int("candidates", 3, "candidates")
 	failovers := fs.Int("failovers", 8, "fail-overs measured, side by side in elections of their own")
@@ -66,7 +66,7 @@ func runElection(name string, args []string) (*env, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 
-	// Hand-over: each candidate campaigns, leads for --hold, resigns, and campaigns again.
+	// Hand-off: each candidate campaigns, leads for --hold, resigns, and campaigns again.
 	pfx := e.key("election")
 	obs := observe(ctx, ss[*candidates], pfx)
 	var (

@@ -123,7 +123,7 @@ var commands = map[string]command{
 	"impatient":   {"W sessions that do not wait long for one lock", runImpatient},
 	"floor":       {"what the server itself costs: single requests and one watch event", runFloor},
 	"queue":       {"enqueue W waiters behind a holder, then drain the queue", runQueue},
-	"election":    {"campaign/resign hand-over, observer delay, fail-over", runElection},
+	"election":    {"campaign/resign hand-off, observer delay, fail-over", runElection},
 	"herd":        {"watch events and messages the server sends per release", runHerd},
 }
 

@@ -11,7 +11,7 @@ use std::mem::take;
 use super::{Context, Place, Queue, Stage};
 use crate::engine::line::Absence;
 use crate::engine::messages::{
-    Cause, Deletion, End, Failure, HandOver, Op, Output, PlaceEvent, PlaceId, Reply, Request, rewrite_proves_rewind,
+    Cause, Deletion, End, Failure, HandOff, Op, Output, PlaceEvent, PlaceId, Reply, Request, rewrite_proves_rewind,
 };
 use crate::error::Loss;
 
@@ -19,10 +19,10 @@ use crate::error::Loss;
 const CHUNKS: usize = 2;
 
 impl Queue {
-    pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_over: HandOver) {
+    pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_off: HandOff) {
         let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { return };
-        if place.stage == Stage::Holds && hand_over == HandOver::AtOnce && place.rule.hands_over() {
-            self.line.hand_over(&place.key);
+        if place.stage == Stage::Holds && hand_off == HandOff::AtOnce && place.rule.hands_over() {
+            self.line.hand_off(&place.key);
             self.facts.cause = Some(Cause::Memory);
             if place.rule.gives_receipts() {
                 context.tell(id, PlaceEvent::HandedOver);

@@ -4,7 +4,7 @@ use super::etcd;
 use super::stream::StreamState;
 use super::world::{CLUSTER, Packet, World};
 use crate::engine::Engine;
-use crate::engine::messages::{Failure, HandOver, Notice, Op, Reply, WaitMode};
+use crate::engine::messages::{Failure, HandOff, Notice, Op, Reply, WaitMode};
 use crate::engine::retry_tokens::RetryTokens;
 use crate::name::{Revision, session_key};
 use crate::testing::fake::model::Model;
@@ -13,7 +13,7 @@ use crate::testing::fake::model::Model;
 pub(in crate::engine) enum Event {
     // By the number of a task.
     Acquire(usize, WaitMode),
-    Release(usize, HandOver),
+    Release(usize, HandOff),
     Hurry(usize),
     /// A holder deletes its key with a transaction of its own, as in a transfer.
     Resign(usize),
@@ -150,12 +150,11 @@ impl World {
         let key = place.key.clone();
         let held = place.created.filter(|_| place.is_granted);
         match event {
-            Event::Release(_, hand_over) => {
-                let gives =
-                    hand_over == HandOver::AtOnce && self.tasks[t].wish.rule.kind != crate::kind::Kind::Election;
+            Event::Release(_, hand_off) => {
+                let gives = hand_off == HandOff::AtOnce && self.tasks[t].wish.rule.kind != crate::kind::Kind::Election;
                 self.ledger.given.extend(held.filter(|_| gives).map(|created| (key.clone(), created)));
                 self.ledger.released = Some((s, id));
-                self.report(s, |engine| engine.release(id, &key, hand_over));
+                self.report(s, |engine| engine.release(id, &key, hand_off));
             }
             Event::Hurry(_) => self.report(s, |engine| engine.hurry(id, &key)),
             _ => {

@@ -8,7 +8,7 @@ use super::plan::Fault;
 use super::stream::StreamState;
 use super::world::World;
 use crate::engine::Engine;
-use crate::engine::messages::{Failure, HandOver, WaitMode};
+use crate::engine::messages::{Failure, HandOff, WaitMode};
 use crate::engine::retry_tokens::RetryKind;
 
 /// For so many steps things may go wrong.
@@ -92,8 +92,7 @@ impl World {
                 let once = if rng.bool() { WaitMode::Try } else { WaitMode::TryAfterList };
                 events.push(Event::Acquire(t, if rng.u8(..4) < self.plan.tries { once } else { WaitMode::Wait }));
             } else if self.place_of(t).is_some_and(|(.., place)| place.is_granted) {
-                events
-                    .push(Event::Release(t, if rng.u8(..4) == 0 { HandOver::AfterDeletion } else { HandOver::AtOnce }));
+                events.push(Event::Release(t, if rng.u8(..4) == 0 { HandOff::AfterDeletion } else { HandOff::AtOnce }));
             }
         }
         let is_active = |n: &usize| self.go[*n] > 0 || etcd::created(&self.etcd, GO[*n].0.as_bytes()).is_some();
@@ -141,7 +140,7 @@ impl World {
             Fault::Wire if rng.u8(..8) == 0 => &[Spend(s)],
             Fault::Wire => &[Fail(p, Failure::Again), Fail(p, Failure::Unknown), Delay(p), Delay(p), Hurry(t)],
             Fault::Break => &[Break(s)],
-            Fault::Cancel => &[Release(t, HandOver::AtOnce)],
+            Fault::Cancel => &[Release(t, HandOff::AtOnce)],
             Fault::Deadline => &[Deadline(s)],
             Fault::Refusal if rng.u8(..8) == 0 => &[Deny(s), Fail(p, Failure::Never)],
             Fault::Refusal => &[RewriteSessionKey(s), Fill, Fail(p, Failure::Full), Share(s, Some(Failure::Never))],

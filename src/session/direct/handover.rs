@@ -188,7 +188,7 @@ impl DirectHandover {
         }
     }
 
-    /// If a datagram is lost, the hand-over takes the usual way through etcd.
+    /// If a datagram is lost, the hand-off takes the usual way through etcd.
     fn send(&self, datagram: &Datagram, to: SocketAddr) {
         let to = match to.ip() {
             IpAddr::V4(ip) if self.socket.local_addr().is_ok_and(|own| own.is_ipv6()) => {

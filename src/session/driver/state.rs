@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::view::PlaceView;
 use crate::clock::Moment;
 use crate::engine::Engine;
-use crate::engine::messages::{HandOver, Limits, PlaceId, Request};
+use crate::engine::messages::{HandOff, Limits, PlaceId, Request};
 use crate::engine::retry_tokens::RetryKind;
 use crate::error::Loss;
 use crate::name::Key;
@@ -80,7 +80,7 @@ impl RunningEngine {
     /// Releases the places that nobody has taken over.
     pub(super) fn release_given_up(&mut self) {
         for place in take(&mut self.given_up).into_values().flatten() {
-            self.engine.release(place.id, &place.key, HandOver::AtOnce);
+            self.engine.release(place.id, &place.key, HandOff::AtOnce);
         }
     }
 

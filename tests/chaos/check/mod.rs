@@ -65,7 +65,7 @@ pub(crate) enum Rule {
     Leaders,
     /// While etcd serves, somebody leads: see [`duty`].
     SomebodyLeads,
-    /// After a hand-over the named one leads next; one that fails leaves the term as it is.
+    /// After a transfer the named one leads next; one that fails leaves the term as it is.
     Transfer,
     /// A request is heard by those whom it names, and goes with them.
     Requests,

@@ -166,10 +166,10 @@ pub struct Queue {
 pub struct Election {
     #[command(flatten)]
     pub settings: Settings,
-    /// Hand-overs measured
+    /// Hand-offs measured
     #[arg(long, default_value_t = 300)]
     pub n: usize,
-    /// Hand-overs before measuring
+    /// Hand-offs before measuring
     #[arg(long, default_value_t = 20)]
     pub warmup: usize,
     /// How long a leader stays before it resigns

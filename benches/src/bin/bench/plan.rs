@@ -363,7 +363,7 @@ fn leader() -> Case {
     Case {
         id: "leader".into(),
         row: "leader",
-        title: "leader hand-over by resign, 3 candidates".into(),
+        title: "leader hand-off by resign, 3 candidates".into(),
         places: Place::ALL.into(),
         floor: Some(EVENT),
         ring: None,
@@ -375,9 +375,9 @@ fn leader() -> Case {
         peer_rounds: 2,
         fresh: false,
         figures: vec![
-            micros("hand-over (floor: delete to event)", "handover", "delete_to_event"),
+            micros("hand-off (floor: delete to event)", "handover", "delete_to_event"),
             micros("resign to what an observer sees", "observer_since_resign", "delete_to_event"),
-            figure("hand-overs", "handovers_s", Unit::PerSecond),
+            figure("hand-offs", "handovers_s", Unit::PerSecond),
         ],
     }
 }

@@ -20,10 +20,10 @@ use crate::handoff::{Measured, Round, Spread};
 pub struct Options {
     #[command(flatten)]
     settings: Settings,
-    /// Hand-overs measured.
+    /// Hand-offs measured.
     #[arg(long, default_value_t = 300)]
     n: usize,
-    /// Hand-overs before measuring.
+    /// Hand-offs before measuring.
     #[arg(long, default_value_t = 20)]
     warmup: usize,
     /// How long each leads, such as 150ms.
@@ -123,7 +123,7 @@ impl Observer {
     }
 
     async fn end(mut self) -> Result<HashMap<i64, Nanos>> {
-        // What is on its way arrives: the last hand-over is not measured.
+        // What is on its way arrives: the last hand-off is not measured.
         let _ = self.end.send(());
         let mut seen = HashMap::new();
         while let Some((token, at)) = self.seen.recv().await {
