@@ -1,13 +1,29 @@
 //! One budget for all hedged requests and retries of a session, so that an overload of etcd ends by itself.
 //!
-//! 1. Each hedge and each retry acquires one of the [`RetryTokens`], and waits while there is none.
-//! 2. Each answer refills the tokens for retries. A prompt one refills those for hedges, too. So a member that hangs is got round as long as
-//!    another one answers.
-//! 3. If a call is late, and no other has ended promptly meanwhile, all of etcd is slow. Hedges would only add to its load,
-//!    so they stop.
-//! 4. Time refills one token in each period. While etcd is slow, a period is as long as the time limit of a call. So a session
-//!    then has about one extra request on its way, and learns from it when etcd is back.
-//! 5. First tries, deletions, and the streams for renewals and watches do not use the budget.
+//! Each hedge and each retry acquires one of the [`RetryTokens`], and waits while there is none. A full budget has 10 for
+//! hedges and 12 for retries. First tries, deletions, and the streams for renewals and watches need none.
+//!
+//! | what happens | the budget afterwards |
+//! |---|---|
+//! | a call ends within 0.5 s, or fails without having cost etcd anything | is full |
+//! | a call is late, times out or meets "too many requests", and no other has filled the budget meanwhile; or the lease expires | has no token for a hedge, and at most 2 for retries. etcd now counts as slow |
+//! | etcd answers, however late | has all tokens for retries |
+//! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry, or else for a hedge |
+//!
+//! So a member that hangs is got round as long as another one answers. If all of etcd is slow, hedges would only add to its
+//! load. A session then has about one extra request on its way, and learns from it when etcd is back.
+//!
+//! The budget only throttles, and `backoff.rs` has only the delays. Retries are decided in these files:
+//!
+//! | file | what it decides |
+//! |---|---|
+//! | `error/status.rs` | whether a failure is worth a retry |
+//! | `client/requests.rs` | retries and hedges of reads and other single calls |
+//! | `engine/queue/retry.rs`, `session/driver/send.rs`, `session/driver/claim.rs` | those of the engine's requests |
+//! | `session/renewal.rs` | those of the request for a lease |
+//! | `session/own_key/writer.rs`, `session/watch/list.rs` | retries of the writes of own keys, and of the lists for watches |
+//! | `lock/queue_handle.rs`, `election/priority.rs`, `once/slot.rs`, `numbers.rs` | retries of whole operations |
+//! | `transport.rs` | whether a request that was never sent goes to another member, without a token |
 
 use std::sync::Mutex;
 use std::time::Duration;
