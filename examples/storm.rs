@@ -28,6 +28,12 @@ mod clock {
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub(crate) struct Moment(pub(crate) Duration);
 
+    impl Moment {
+        pub(crate) fn before(self, duration: Duration) -> Self {
+            Self(self.0.saturating_sub(duration))
+        }
+    }
+
     impl Add<Duration> for Moment {
         type Output = Self;
 
