@@ -276,12 +276,11 @@ async fn the_lease_of_a_killed_tenure_lasts_until_the_processes_of_its_command_h
     };
     on_etcd(async |world| {
         // What the script does first, and what happens to the process that would kill it.
-        let cases: [(&[&str], &str, Option<Signal>); 5] = [
-            (&["lock", "late"], CLOSE, Some(Signal::STOP)),
-            (&["once", "late-job", "--every=1h", "--keep=1s"], CLOSE, Some(Signal::STOP)),
-            (&["elect", "alone", "value"], "", Some(Signal::KILL)),
-            (&["lock", "number", "--number=2"], "", Some(Signal::KILL)),
-            (&["join", "group", "value"], "", None),
+        let cases: [(&[&str], &str, Signal); 4] = [
+            (&["lock", "late"], CLOSE, Signal::STOP),
+            (&["once", "late-job", "--every=1h", "--keep=1s"], CLOSE, Signal::STOP),
+            (&["elect", "alone", "value"], "", Signal::KILL),
+            (&["lock", "number", "--number=2"], "", Signal::KILL),
         ];
         try_join_all(cases.map(async |(args, first, signal)| -> TestResult {
             let dir = tempdir()?;
@@ -291,16 +290,11 @@ async fn the_lease_of_a_killed_tenure_lasts_until_the_processes_of_its_command_h
             command.env("TENURE_LEASE_DIR", dir.path());
             let mut running = Running::start(command)?;
             let worker = pid(&running.line().await?).ok_or("no process")?;
-            let mut last = (worker, Signal::KILL);
-            if let Some(signal) = signal {
-                let parent = running.child.id().expect("it runs");
-                until("the helper is ready", async || helper_of(parent).is_some()).await;
-                let helper = helper_of(parent).expect("it lives");
-                kill_process(helper, signal)?;
-                if signal == Signal::STOP {
-                    last = (helper, Signal::CONT);
-                }
-            }
+            let parent = running.child.id().expect("it runs");
+            until("the helper is ready", async || helper_of(parent).is_some()).await;
+            let helper = helper_of(parent).expect("it lives");
+            kill_process(helper, signal)?;
+            let last = if signal == Signal::STOP { (helper, Signal::CONT) } else { (worker, Signal::KILL) };
             running.child.kill().await?;
             let said = reap(world, dir.path(), &[]).await;
             let mut follower = follow(world, dir.path())?;

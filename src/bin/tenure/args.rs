@@ -142,8 +142,8 @@ pub(crate) enum Action {
     },
     /// Be a member of a group while a command runs, or until Ctrl-C
     ///
-    /// Everyone can see the members: `tenure members GROUP`. If `tenure` is killed, the member is gone after --ttl, and CMD
-    /// continues.
+    /// Everyone can see the members: `tenure members GROUP`. If `tenure` is killed, the member is gone after --ttl or when its
+    /// lease is reaped, and CMD continues.
     Join(Join),
     /// List the members of a group, in the order of joining
     Members {

@@ -15,8 +15,8 @@ use crate::failure::{Exit, Failure, OTHER};
 use crate::output::{Output, Table};
 use crate::process::descendants::Descendants;
 use crate::process::job::Job;
+use crate::process::launcher;
 use crate::process::signals::{ENDING, FORWARDED, Signals};
-use crate::process::{launcher, lease_lock};
 
 pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<Exit, Failure> {
     let Join { name, value, ttl, identity, command } = join;
@@ -29,7 +29,6 @@ pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<
             joined = group.join(value) => joined.map_err(|error| Failure::of(&name, &error))?,
         };
         if !command.is_empty() {
-            let _lock = lease_lock::inheritable(common.lease_dir.as_deref(), session.lease_id())?;
             return run(&command, signals, output).await;
         }
         let object = json!({ "event": "joined", "name": name, "lease": format!("{:x}", session.lease_id()) });
