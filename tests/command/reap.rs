@@ -313,6 +313,27 @@ async fn the_lease_of_a_killed_tenure_lasts_until_the_processes_of_its_command_h
     .await
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_command_inherits_the_file_although_its_directory_was_moved() -> TestResult {
+    on_etcd(async |world| {
+        let base = tempdir()?;
+        let [dir, moved] = ["dir", "moved"].map(|name| base.path().join(name));
+        fs::create_dir(&dir)?;
+        let guard = world.session().await?.mutex("name").lock().await?;
+        let args = ["lock", "name", "--lease-dir", text(&dir), "--", "ls", "-l", "/proc/self/fd"];
+        let moving = async {
+            equals("keys", 2, async || world.keys("name/").await.len()).await;
+            fs::rename(&dir, &moved)?;
+            TestResult::Ok(guard.unlock().await?)
+        };
+        let (listed, ()) = tokio::try_join!(output(tenure(world, &args)), moving)?;
+        assert!(String::from_utf8_lossy(&listed.stdout).contains("/moved/tenure-"), "{listed:?}");
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn the_command_reaps_when_it_starts_and_leaves_no_file() -> TestResult {
     on_etcd(async |world| {
