@@ -504,23 +504,30 @@ async fn an_outage_costs_one_message_and_a_crash_loop_leaves_nothing() -> TestRe
     on_etcd(async |world| {
         let [dir, looping] = [tempdir()?, tempdir()?];
         let mut holder = Holder::start(world, dir.path(), "name").await?;
+        let mut first = Holder::start(world, looping.path(), "first").await?;
         world.etcd.kill(0)?;
         holder.kill().await?;
+        first.kill().await?;
         let mut follower = follow(world, dir.path())?;
         let mut notes = BufReader::new(follower.child.stderr.take().expect("it is piped")).lines();
         while !soon("a note", notes.next_line()).await?.ok_or("it ended")?.ends_with("trying again") {}
         assert_eq!(code(world, &["reap", text(dir.path())]).await?.0, Some(69));
 
         for _ in 0..3 {
+            // In whichever order the directory lists them, some come after the file that has to wait for etcd.
+            for stale in 1..16 {
+                fs::write(file_of(looping.path(), stale), "")?;
+            }
             let before = entries(looping.path());
             let mut process = Running::start(Holder::command(this_program(world)?, looping.path(), "loop"))?;
-            let is_alone = |files: &[PathBuf]| files.len() == 1 && files != before;
-            until("only its own file is there", async || is_alone(&entries(looping.path()))).await;
+            let is_alone = |files: &[PathBuf]| files.len() == 2 && files.iter().any(|file| !before.contains(file));
+            until("only its own file and the first are there", async || is_alone(&entries(looping.path()))).await;
             process.child.kill().await?;
         }
 
         world.etcd.restart(0).await?;
         follower.says(&holder.reaped("name")).await?;
+        assert_eq!(reap(world, looping.path(), &[]).await?, first.reaped("first"));
         follower.signal("-TERM").await?;
         follower.ends_with(143).await?;
         while let Some(note) = notes.next_line().await? {

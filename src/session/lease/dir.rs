@@ -108,13 +108,20 @@ impl LeaseDir {
         });
         let mut pauses = PAUSES.into_iter();
         loop {
+            // All files come first, because a revocation can wait for longer than this process lives.
             let mut locked = Vec::new();
+            let mut dead = Vec::new();
             for file in files {
-                match reap_file(&file, &requests).await {
+                let path = file.clone();
+                match on_disk(CALL_LIMIT, move || evidence::examine(&path)).await {
                     Ok(Finding::Locked) => locked.push(file),
-                    Ok(Finding::Dead(_) | Finding::Nothing) => {}
+                    Ok(Finding::Dead(lease)) => dead.push((lease, file)),
+                    Ok(Finding::Nothing) => {}
                     Err(error) => failure = Some(error),
                 }
+            }
+            for (lease, file) in dead {
+                failure = revoke(lease, file, &requests).await.err().or(failure);
             }
             files = locked;
             let Some(pause) = pauses.next().filter(|_| !files.is_empty()) else { break };
@@ -127,16 +134,10 @@ impl LeaseDir {
     }
 }
 
-/// Revokes the lease of `file` if its owner has ended. If etcd refuses, the file stays for a reaper with more permissions.
-/// Once the lease has expired, etcd refuses nobody.
-async fn reap_file(file: &Path, requests: &Requests) -> io::Result<Finding> {
-    let path = file.to_owned();
-    let finding = on_disk(CALL_LIMIT, move || evidence::examine(&path)).await?;
-    if let Finding::Dead(DeadLease { id, identity }) = &finding {
-        requests.revoke(*id).await.map_err(io::Error::other)?;
-        tracing::info!(lease = id, identity = &*printable(identity), "the lease of a dead process has ended");
-        let path = file.to_owned();
-        on_disk(CALL_LIMIT, move || evidence::remove(&path)).await?;
-    }
-    Ok(finding)
+/// Revokes a lease, and removes its file. If etcd refuses, the file stays for a reaper with more permissions. Once the lease
+/// has expired, etcd refuses nobody.
+async fn revoke(DeadLease { id, identity }: DeadLease, file: PathBuf, requests: &Requests) -> io::Result<()> {
+    requests.revoke(id).await.map_err(io::Error::other)?;
+    tracing::info!(lease = id, identity = &*printable(&identity), "the lease of a dead process has ended");
+    on_disk(CALL_LIMIT, move || evidence::remove(&file)).await
 }

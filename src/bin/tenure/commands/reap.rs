@@ -91,20 +91,22 @@ impl Reaper<'_> {
         let files = BTreeSet::from_iter(files);
         self.settled.retain(|file| files.contains(file));
         let mut outcome = Ok(());
+        let mut dead = Vec::new();
         for file in &files - &self.settled {
-            let reaped = match evidence::examine(&file) {
-                Ok(Finding::Dead(lease)) => self.revoke(&lease, file).await,
+            match evidence::examine(&file) {
+                Ok(Finding::Dead(lease)) => dead.push((lease, file)),
                 Ok(Finding::Locked) => {
                     let waits = wait(&file);
                     self.settled.extend(waits.then_some(file));
-                    Ok(())
                 }
-                Ok(Finding::Nothing) => Ok(()),
-                Err(error) => Err(of_file(&file, &error)),
-            };
-            match reaped {
+                Ok(Finding::Nothing) => {}
+                Err(error) => outcome = outcome.and(Err(of_file(&file, &error))),
+            }
+        }
+        for (lease, file) in dead {
+            match self.revoke(&lease, file).await {
                 Err(failure) if failure.code == UNREACHABLE => return Err(failure),
-                reaped => outcome = outcome.and(reaped),
+                revoked => outcome = outcome.and(revoked),
             }
         }
         outcome
