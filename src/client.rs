@@ -22,7 +22,7 @@ pub(crate) mod connect;
 pub(crate) mod data_below;
 mod denial;
 pub(crate) mod endpoints;
-mod first_options;
+pub(crate) mod first_options;
 pub(crate) mod history;
 pub(crate) mod kv;
 mod linger;

@@ -48,13 +48,16 @@ pub(super) async fn read(
 
 /// Says what the process is short of. Returns `None` for any other error.
 fn shortage(error: &etcd_client::Error) -> Option<String> {
+    let etcd_client::Error::IoError(error) = error else { return None };
+    let is_stalled = error.kind() == io::ErrorKind::TimedOut;
+    is_shortage(error).then(|| if is_stalled { STALLED.to_owned() } else { system_words(error) })
+}
+
+/// Returns whether the process is short of threads, descriptors or memory.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
     /// `ENFILE` and `EMFILE` on every Unix. Rust has no stable kind for them.
     const NO_DESCRIPTOR: [i32; 2] = [23, 24];
-    let etcd_client::Error::IoError(error) = error else { return None };
     let lacks_descriptor = cfg!(unix) && error.raw_os_error().is_some_and(|number| NO_DESCRIPTOR.contains(&number));
-    match error.kind() {
-        io::ErrorKind::TimedOut => Some(STALLED.to_owned()),
-        io::ErrorKind::OutOfMemory | io::ErrorKind::WouldBlock => Some(system_words(error)),
-        _ => lacks_descriptor.then(|| system_words(error)),
-    }
+    lacks_descriptor
+        || matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::OutOfMemory | io::ErrorKind::WouldBlock)
 }

@@ -573,6 +573,29 @@ async fn a_directory_that_fails_later_costs_one_warning() -> TestResult {
     Ok(())
 }
 
+#[test]
+fn a_busy_blocking_pool_costs_only_the_file() -> TestResult {
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).max_blocking_threads(1).build()?;
+    let (log, _listening) = listen();
+    let dir = tempdir()?;
+    let (_busy, freed) = std::sync::mpsc::channel::<()>();
+    runtime.spawn_blocking(move || freed.recv());
+    runtime.block_on(async {
+        let etcd = tenure::testing::FakeEtcd::new();
+        // While a blocking task runs, a paused clock does not advance by itself.
+        let clock = async {
+            loop {
+                tokio::time::advance(Duration::from_millis(1)).await;
+            }
+        };
+        let opening =
+            async { TestResult::Ok(Session::builder(etcd.client().await?).lease_dir(dir.path()).open().await?) };
+        let _session = tokio::select! { session = opening => session?, never = clock => never };
+        assert_eq!(count(&log, "the lease has no file"), 1);
+        Ok(())
+    })
+}
+
 #[tokio::test]
 async fn a_directory_that_cannot_be_used_is_named() -> TestResult {
     on_etcd(async |world| {

@@ -16,6 +16,7 @@ use super::Lease;
 use super::evidence::{self, DeadLease, Finding};
 use super::file::{LeaseFile, on_disk};
 use crate::client::connect::CALL_LIMIT;
+use crate::client::first_options::is_shortage;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::printable::printable;
@@ -43,8 +44,11 @@ impl LeaseDir {
         let limit = (ttl / 4).min(CALL_LIMIT);
         let dir = Arc::new(Self { path, identity: identity.to_owned(), limit, has_warned: AtomicBool::new(false) });
         let checked = dir.clone();
-        on_disk(CALL_LIMIT, move || checked.check()).await.map_err(unusable)?;
-        Ok(dir)
+        match on_disk(CALL_LIMIT, move || checked.check()).await {
+            // A shortage says nothing of the directory. If it lasts, `create` warns.
+            Err(error) if !is_shortage(&error) => Err(unusable(error)),
+            _ => Ok(dir),
+        }
     }
 
     fn check(&self) -> io::Result<()> {

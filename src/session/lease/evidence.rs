@@ -132,7 +132,10 @@ mod system {
     /// Returns what tells an open file from every other one, on every machine.
     pub(super) fn fingerprint(file: &File) -> io::Result<Vec<u8>> {
         let kernel = if cfg!(target_os = "linux") {
-            fs::read(BOOT_ID).map_err(|error| io::Error::other(format!("{BOOT_ID}: {error}")))?
+            fs::read(BOOT_ID).map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => io::Error::other(format!("{BOOT_ID}: {error}")),
+                _ => error,
+            })?
         } else {
             gethostname::gethostname().into_encoded_bytes()
         };
