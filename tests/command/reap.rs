@@ -400,6 +400,25 @@ async fn only_the_very_file_ends_a_lease() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_single_reap_looks_again_at_a_process_that_is_still_ending() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let mut holder = Holder::start(world, dir.path(), "name").await?;
+        // It comes last, so it is gone when the reaper has seen that the holder's file is locked.
+        let stale = file_of(dir.path(), 0xfff_ffff_ffff_ffff);
+        fs::write(&stale, "")?;
+        let killing = async {
+            until("the reaper has looked", async || !stale.exists()).await;
+            holder.kill().await
+        };
+        let (said, ()) = tokio::try_join!(reap(world, dir.path(), &[]), killing)?;
+        assert_eq!(said, holder.reaped("name"));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
 async fn of_several_reapers_one_ends_the_lease_that_the_process_had_last() -> TestResult {
     on_etcd(async |world| {
         let dir = tempdir()?;

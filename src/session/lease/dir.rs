@@ -13,18 +13,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Lease;
-use super::evidence::{self, DeadLease, Finding};
+use super::evidence::{self, DeadLease, Finding, PAUSES};
 use super::file::{LeaseFile, on_disk};
 use crate::client::connect::CALL_LIMIT;
 use crate::client::first_options::is_shortage;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::printable::printable;
-
-/// The pauses before a file that is locked is examined again. A supervisor may start this process while the last one is
-/// still ending.
-const PAUSES: [Duration; 4] =
-    [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
 
 pub(crate) struct LeaseDir {
     path: PathBuf,

@@ -13,11 +13,17 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub(crate) use system::{open, try_lock, try_lock_shared};
 
 /// The length of the secret in bytes.
 pub(crate) const SECRET: usize = 33;
+
+/// The pauses before a file that is locked is examined again. A supervisor may start a reaper while a large process, or a
+/// child of it, is still ending.
+pub(crate) const PAUSES: [Duration; 4] =
+    [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
 
 /// Anybody may write to the directory, so no more than this is read of a file.
 const LONGEST: u64 = 1024;

@@ -10,12 +10,12 @@ use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
 use tenure::etcd_client::{Client, Error};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::session::interruptible;
 use crate::args::{Common, Reap};
 use crate::connect;
-use crate::evidence::{self, DeadLease, Finding};
+use crate::evidence::{self, DeadLease, Finding, PAUSES};
 use crate::failure::{Exit, Failure, OTHER, UNREACHABLE, USAGE};
 use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
@@ -31,12 +31,7 @@ pub(crate) async fn reap(common: &Common, Reap { dir, follow }: Reap, output: Ou
     let mut signals = Signals::listen(&ENDING)?;
     evidence::list(&dir).map_err(|error| Failure::new(USAGE, format_args!("{}: {error}", dir.display())))?;
     let mut reaper = Reaper { common, dir: &dir, output, client: None, settled: BTreeSet::new() };
-    let work = async {
-        if follow {
-            return reaper.follow().await;
-        }
-        reaper.pass(|_| false).await.map(|()| Exit::SUCCESS)
-    };
+    let work = async { if follow { reaper.follow().await } else { reaper.once().await } };
     interruptible(&mut signals, work).await
 }
 
@@ -50,6 +45,22 @@ struct Reaper<'a> {
 }
 
 impl Reaper<'_> {
+    async fn once(&mut self) -> Result<Exit, Failure> {
+        let mut pauses = PAUSES.into_iter();
+        loop {
+            let mut is_locked = false;
+            let notice = |_: &Path| {
+                is_locked = true;
+                false
+            };
+            let outcome = self.pass(notice).await;
+            match (outcome, pauses.next()) {
+                (Ok(()), Some(pause)) if is_locked => sleep(pause).await,
+                (outcome, _) => return outcome.map(|()| Exit::SUCCESS),
+            }
+        }
+    }
+
     async fn follow(&mut self) -> Result<Exit, Failure> {
         // A wrong address or password shows now, and not at the first crash. And the connection is ready then.
         let mut told = match self.ask(async |mut client| client.lease_time_to_live(0, None).await).await {
