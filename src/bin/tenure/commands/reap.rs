@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
 use serde_json::json;
@@ -23,6 +23,9 @@ use crate::process::signals::{ENDING, Signals};
 /// How often `--follow` looks for new files, and how soon it tries again after a failure.
 const POLL: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(500);
+
+/// How often `--follow` uses its login. By default, etcd forgets one after five idle minutes.
+const PROBE: Duration = Duration::from_secs(60);
 
 /// For so many files a thread waits. Further ones are polled.
 const THREADS: usize = 256;
@@ -62,15 +65,21 @@ impl Reaper<'_> {
     }
 
     async fn follow(&mut self) -> Result<Exit, Failure> {
-        // A wrong address or password shows now, and not at the first crash. And the connection is ready then.
-        let mut told = match self.ask(async |mut client| client.lease_time_to_live(0, None).await).await {
-            Ok(_) => None,
+        // A wrong address or password shows now, and not at the first crash.
+        let mut told = match self.probe().await {
+            Ok(()) => None,
             Err(failure) if failure.code == UNREACHABLE => Some(self.tell(failure, None)),
             Err(failure) => return Err(failure),
         };
         let (sender, mut unlocked) = unbounded_channel();
         let mut threads = 0;
+        let mut probed = Instant::now();
         loop {
+            if probed.elapsed() >= PROBE {
+                // An outage matters only if there is a lease to revoke, and that request tells of it.
+                let _ = self.probe().await;
+                probed = Instant::now();
+            }
             let wait = |file: &Path| {
                 let waits = threads < THREADS && wait_for_lock(file, sender.clone()).is_ok();
                 threads += usize::from(waits);
@@ -82,6 +91,16 @@ impl Reaper<'_> {
                 self.settled.remove(&file);
             }
         }
+    }
+
+    /// Keeps the connection and the login ready for a crash. etcd checks the token of a read even if it denies the read.
+    async fn probe(&mut self) -> Result<(), Failure> {
+        let key = format!("{}~session/", self.common.namespace);
+        let read = async |mut client: Client| match client.get(key.as_str(), None).await {
+            Err(Error::GRpcStatus(status)) if status.message() == "etcdserver: permission denied" => Ok(()),
+            read => read.map(|_| ()),
+        };
+        self.ask(read).await
     }
 
     /// Prints a failure, unless the last one was the same. An outage is one failure, whatever its texts are.
