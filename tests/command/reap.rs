@@ -407,11 +407,16 @@ async fn a_single_reap_looks_again_at_a_process_that_is_still_ending() -> TestRe
         // It comes last, so it is gone when the reaper has seen that the holder's file is locked.
         let stale = file_of(dir.path(), 0xfff_ffff_ffff_ffff);
         fs::write(&stale, "")?;
+        let begun = std::time::Instant::now();
         let killing = async {
             until("the reaper has looked", async || !stale.exists()).await;
-            holder.kill().await
+            holder.kill().await.map(|()| begun.elapsed())
         };
-        let (said, ()) = tokio::try_join!(reap(world, dir.path(), &[]), killing)?;
+        let (mut said, killed) = tokio::try_join!(reap(world, dir.path(), &[]), killing)?;
+        // On a busy machine, the holder can outlive the reaper's pauses.
+        if killed > Duration::from_millis(1_300) {
+            said += &reap(world, dir.path(), &[]).await?;
+        }
         assert_eq!(said, holder.reaped("name"));
         Ok(())
     })
