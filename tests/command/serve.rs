@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
@@ -76,7 +77,8 @@ async fn request(address: SocketAddr, method: &str, path: &str, host: &str, body
 
 /// A headless browser, driven through ChromeDriver.
 struct Browser {
-    _driver: Child,
+    /// It leads a process group, which the browser is in.
+    driver: Child,
     address: SocketAddr,
     session: String,
     /// For its temporary files, of which it leaves some.
@@ -90,7 +92,7 @@ impl Browser {
         let mut driver = Command::new("chromedriver");
         let port = crate::common::port::Port::reserve()?;
         driver.env("TMPDIR", dir.path()).arg(format!("--port={}", port.address.port()));
-        driver.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
+        driver.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0).kill_on_drop(true);
         let mut driver = match driver.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 println!("skipped: chromedriver is not installed");
@@ -102,7 +104,7 @@ impl Browser {
         let mut line = async || soon("ChromeDriver", lines.next_line()).await;
         while !line().await?.ok_or("ChromeDriver has ended")?.contains("started successfully") {}
         tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-        let mut browser = Self { _driver: driver, address: port.address, session: String::new(), _dir: dir };
+        let mut browser = Self { driver, address: port.address, session: String::new(), _dir: dir };
         let mut arguments = vec!["--headless", "--disable-gpu", "--disable-quic", "--no-first-run"];
         arguments.extend(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
         arguments.extend(["--window-size=1000,700", "--hide-scrollbars"]);
@@ -140,6 +142,15 @@ impl Browser {
     async fn close(self) -> TestResult {
         self.call("DELETE", "", &json!({})).await?;
         Ok(())
+    }
+}
+
+/// The browser would outlive its driver if a test fails.
+impl Drop for Browser {
+    fn drop(&mut self) {
+        if let Some(group) = self.driver.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
