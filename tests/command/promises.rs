@@ -284,7 +284,12 @@ async fn idle_connections_do_not_silence_the_check() -> TestResult {
 #[tokio::test]
 async fn durations_and_addresses_are_read_as_people_write_them() -> TestResult {
     on_etcd(async |world: &World| {
-        for line in ["lock --ttl=1M name", "once --every=1M name", "once --keep=1H30M name monday"] {
+        for line in [
+            "lock --ttl=1M name",
+            "once --every=1M name",
+            "once --keep=1H30M name monday",
+            "once --keep=1h30M name monday",
+        ] {
             let ended = output(words(world, &format!("{line} --endpoints=, -- true"))).await?;
             let said = String::from_utf8(ended.stderr)?;
             assert!(ended.status.code() == Some(2) && said.contains("`m`") && said.contains("`d`"), "{said}");

@@ -85,10 +85,10 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(&text.to_lowercase()).map_err(|error| error.to_string())
 }
 
-/// Reads how long something is kept. There `M` means months, unless other capitals suggest that it stands for `m`.
+/// Reads how long something is kept. There `M` means months, if it is the only unit.
 pub(crate) fn long_duration(text: &str) -> Result<Duration, String> {
-    let is_exact = text.chars().all(|letter| letter == 'M' || !letter.is_uppercase());
-    humantime::parse_duration(text).ok().filter(|_| is_exact).map_or_else(|| duration(text), Ok)
+    let is_months = text.strip_suffix('M').is_some_and(|number| !number.contains(char::is_alphabetic));
+    if is_months { humantime::parse_duration(text).map_err(|error| error.to_string()) } else { duration(text) }
 }
 
 /// Reads an address to listen on. Of the addresses of a name, it prefers IPv4, which every client of `localhost` tries.
