@@ -242,6 +242,96 @@ async fn a_process_that_ignores_the_signal_gets_sigterm_after_the_command() -> T
     .await
 }
 
+/// The shell dies of SIGHUP, and the server below it only reloads.
+#[tokio::test]
+async fn what_survives_a_hang_up_that_ends_the_command_gets_sigterm() -> TestResult {
+    on_etcd(async |world: &World| {
+        let server = "exec 3<&0; (trap : HUP; echo ready; read word; read word) <&3 & wait";
+        let mut script = Script::start(words(world, "elect name value"), server)?;
+        script.running.says("ready").await?;
+        script.running.signal("-HUP").await?;
+        script.running.ends_with(129).await
+    })
+    .await
+}
+
+/// A second signal would print a line, or end the clean-up.
+#[tokio::test]
+async fn a_process_that_cleans_up_gets_no_second_signal() -> TestResult {
+    on_etcd(async |world: &World| {
+        let cleans_up = async |name: &str, signal: &str, before: &str, code: i32| -> TestResult {
+            let clean =
+                format!(r#"trap \"\" INT; trap \"echo again\" TERM; echo cleaning; read word; echo {name}; exit"#);
+            let program = format!(r#"sh -c 'trap "{clean}" {signal}; echo ready; read word'"#);
+            let lock = words(world, &format!("lock {name} {before}"));
+            // SIGUSR1 ends the command when the program is cleaning up.
+            let script = format!(
+                "trap 'exit {code}' USR1; echo $$; exec 3<&0; trap : {signal}; \
+                                  env --default-signal {program} <&3 & wait; wait"
+            );
+            let mut script = Script::start(lock, &script)?;
+            let command = script.running.line().await?;
+            script.running.says("ready").await?;
+            script.running.signal(&format!("-{signal}")).await?;
+            script.running.says("cleaning").await?;
+            self::signal("-USR1", &command).await?;
+            script.note("until its other processes have ended").await?;
+            script.input = None;
+            assert_eq!(script.running.line().await?, name);
+            script.running.ends_with(code).await
+        };
+        let join = format!("-- {TENURE} join group value");
+        tokio::try_join!(cleans_up("interrupted", "INT", "", 3), cleans_up("nested", "TERM", &join, 4))?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_group_that_a_supervisor_has_made_is_told_after_the_supervisor() -> TestResult {
+    on_etcd(async |world: &World| {
+        let supervisor =
+            r#"set -m; sleep 600 & set +m; trap "echo draining; read word; exit" TERM; echo $!; read word"#;
+        let mut script = Script::start(words(world, "lock name"), &format!("bash -c '{supervisor}'; echo over"))?;
+        let backend = script.running.line().await?;
+        script.running.signal("-TERM").await?;
+        script.note("until its other processes have ended").await?;
+        assert!(lives(&backend));
+        script.input = None;
+        script.running.ends_with(143).await?;
+        assert!(!lives(&backend));
+        Ok(())
+    })
+    .await
+}
+
+/// A shell runs its trap only after the step.
+#[tokio::test]
+async fn a_step_under_timeout_is_told_while_its_shell_waits() -> TestResult {
+    on_etcd(async |world: &World| {
+        let step = "trap 'exit 7' TERM; timeout 600 sh -c 'echo ready; read word'";
+        let mut script = Script::start(words(world, "lock name"), step)?;
+        script.running.says("ready").await?;
+        script.running.signal("-TERM").await?;
+        script.running.ends_with(7).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn processes_that_ctrl_c_has_killed_have_not_succeeded() -> TestResult {
+    on_etcd(async |world: &World| {
+        let script = format!("trap 'exit 0' TERM; {}; read word", Left::IgnoresSigterm.script());
+        let mut script = Script::start(words(world, "lock name"), &script)?;
+        script.running.line().await?;
+        script.running.signal("-TERM").await?;
+        script.note("Ctrl-C kills them").await?;
+        script.running.signal("-INT").await?;
+        script.running.ends_with(125).await
+    })
+    .await
+}
+
 #[tokio::test]
 async fn kill_after_bounds_the_command_itself() -> TestResult {
     on_etcd(async |world: &World| {

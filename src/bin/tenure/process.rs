@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
 //! | [`launcher`], [`child`] | How does the command start, and how is it watched? |
-//! | [`descendants`] | Which processes belong to the command? |
+//! | [`descendants`], [`reached`] | Which processes belong to the command, and when is each told to end? |
 //! | [`job`], [`terminal`] | When has it ended? Who has the terminal, and what does Ctrl-Z do? |
 //! | [`signals`] | Which signals are passed on, and which end `tenure`? |
 //! | [`watchdog`] | When does the command get SIGTERM and SIGKILL? |
@@ -20,6 +20,7 @@ pub(crate) mod job;
 pub(crate) mod kill_helper;
 pub(crate) mod launcher;
 pub(crate) mod lease_lock;
+mod reached;
 pub(crate) mod run;
 pub(crate) mod signals;
 pub(crate) mod terminal;

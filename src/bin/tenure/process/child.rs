@@ -10,6 +10,7 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::Instant;
 
 use super::descendants::Descendants;
+use super::reached::Reached;
 
 /// The child and its descendants, for the threads that signal them.
 #[derive(Debug)]
@@ -19,6 +20,7 @@ pub(crate) struct Processes {
     /// `None` once the child is reaped, because the system may give its id to another process.
     all: Mutex<Option<Descendants>>,
     told: OnceLock<Told>,
+    reached: Mutex<Reached>,
 }
 
 /// The first request to end that the child has got from this process.
@@ -36,33 +38,45 @@ impl Processes {
         }
     }
 
-    /// Tells all processes to end. Returns false if the child belongs to another user, as under `sudo`.
+    /// Tells the child's group to end. Returns false if the child belongs to another user, as under `sudo`.
     pub(crate) fn tell(&self, signal: Signal) -> bool {
         if !self.has_child_ended() {
             self.told.get_or_init(|| Told { signal, at: Instant::now() });
         }
+        let all = self.all();
+        let Some(all) = all.as_ref() else { return true };
+        // This comes first, so that it sees nothing that the processes do to clean up.
+        self.tell_beside_group(all, signal);
+        let is_sent = all.signal_group(signal);
+        all.signal_group(Signal::CONT);
         // Some systems do not let anybody signal a group that has ended.
-        self.all().is_none_or(|all| all.tell(signal)) || self.has_child_ended()
+        is_sent || self.has_child_ended()
+    }
+
+    /// The terminal has sent `signal` to the child's group.
+    pub(crate) fn typed(&self, signal: Signal) {
+        if let Some(all) = self.all().as_ref() {
+            self.tell_beside_group(all, signal);
+        }
+    }
+
+    fn tell_beside_group(&self, all: &Descendants, signal: Signal) {
+        let living = all.living();
+        for process in self.reached().request(signal, &living) {
+            process.tell(signal);
+        }
     }
 
     pub(crate) fn told(&self) -> Option<Told> {
         self.told.get().copied()
     }
 
-    /// After the end of the child, sends SIGTERM to each process that has got no signal to end, or ignores that signal.
-    /// The others may be cleaning up. `for_group` is a signal that only the child's group has got.
-    pub(crate) fn tell_the_rest(&self, for_group: Option<Signal>) {
+    /// After the end of the child, sends SIGTERM to the processes whose turn has come.
+    pub(crate) fn tell_the_rest(&self) {
         let Some(all) = *self.all() else { return };
-        let for_all = self.told().map(|told| told.signal);
-        if for_all.or(for_group).is_none() {
-            all.tell(Signal::TERM);
-            return;
-        }
-        for process in all.living() {
-            let got = for_all.or(for_group.filter(|_| process.is_in_group));
-            if got.is_none_or(|signal| process.ignores(signal)) {
-                process.tell(Signal::TERM);
-            }
+        let living = all.living();
+        for process in self.reached().take_due(&living) {
+            process.tell(Signal::TERM);
         }
     }
 
@@ -79,6 +93,10 @@ impl Processes {
     fn has_child_ended(&self) -> bool {
         let ended = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
         matches!(waitid(WaitId::Pid(self.id), ended), Ok(Some(_)))
+    }
+
+    fn reached(&self) -> MutexGuard<'_, Reached> {
+        self.reached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn all(&self) -> MutexGuard<'_, Option<Descendants>> {
@@ -106,7 +124,8 @@ impl Child {
         let process = command.process_group(0).spawn()?;
         let id = Pid::from_child(&process);
         let all = Mutex::new(Some(Descendants { group: Some(id), ..descendants }));
-        Ok(Self { process, processes: Arc::new(Processes { id, all, told: OnceLock::new() }), news })
+        let processes = Arc::new(Processes { id, all, told: OnceLock::new(), reached: Mutex::default() });
+        Ok(Self { process, processes, news })
     }
 
     /// Waits until it has ended or was stopped. Dropping the future loses nothing.

@@ -30,8 +30,13 @@ pub(crate) struct Descendants {
 /// A process that lives.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Descendant {
-    id: Pid,
+    pub(crate) id: Pid,
+    pub(crate) parent: Option<Pid>,
+    pub(crate) group: i32,
+    /// Its group is that of the command.
     pub(crate) is_in_group: bool,
+    /// It is the program `timeout`.
+    pub(crate) is_timeout: bool,
     /// One bit for each signal.
     ignored: u64,
 }
@@ -51,18 +56,6 @@ impl Descendants {
     /// another user, as under `sudo`.
     pub(crate) fn signal_group(&self, signal: Signal) -> bool {
         self.group.is_none_or(|group| kill_process_group(group, signal) != Err(Errno::PERM))
-    }
-
-    /// Sends all of them a signal that ends programs. Returns what [`signal_group`](Self::signal_group) returns.
-    pub(crate) fn tell(&self, signal: Signal) -> bool {
-        // The list comes first, so that it has nothing that was started to clean up.
-        let living = self.living();
-        let is_sent = self.signal_group(signal);
-        self.signal_group(Signal::CONT);
-        for process in living.iter().filter(|process| !process.is_in_group) {
-            process.tell(signal);
-        }
-        is_sent
     }
 
     /// Sends all of them SIGKILL, also those that start meanwhile.
@@ -115,7 +108,7 @@ impl Descendant {
     /// Reads `/proc/PID/stat`. A process that has ended is `None` even if nobody reaps it, as in many containers.
     fn parse(stat: &str, group: Option<Pid>) -> Option<Self> {
         let (id, _) = stat.split_once(' ')?;
-        let (_, after_name) = stat.rsplit_once(") ")?;
+        let (up_to_name, after_name) = stat.rsplit_once(") ")?;
         // By the numbers that proc(5) gives them.
         let field = |number: usize| after_name.split(' ').nth(number - 3);
         // The state is that of the first thread.
@@ -125,9 +118,17 @@ impl Descendant {
         let own_group = field(5)?.parse::<i32>().ok()?;
         Some(Self {
             id: Pid::from_raw(id.parse().ok()?)?,
+            parent: Pid::from_raw(field(4)?.parse().ok()?),
+            group: own_group,
+            is_timeout: up_to_name.ends_with(" (timeout"),
             is_in_group: group.is_some_and(|group| group.as_raw_nonzero().get() == own_group),
             ignored: field(33)?.parse().ok()?,
         })
+    }
+
+    pub(crate) fn is_child_of_tenure(&self) -> bool {
+        let program = |id: Pid| fs::read_link(format!("/proc/{}/exe", id.as_raw_nonzero())).ok();
+        self.parent.and_then(program).is_some_and(|parent| Some(parent) == program(getpid()))
     }
 
     pub(crate) fn ignores(&self, signal: Signal) -> bool {
@@ -168,7 +169,15 @@ mod tests {
 
     #[test]
     fn a_process_lives_until_its_last_thread_has_ended() {
-        let living = Pid::from_raw(7).map(|id| Descendant { id, is_in_group: true, ignored: 2 });
+        let parent = Pid::from_raw(1);
+        let living = Pid::from_raw(7).map(|id| Descendant {
+            id,
+            parent,
+            group: 5,
+            is_in_group: true,
+            is_timeout: false,
+            ignored: 2,
+        });
         assert_eq!(parse("S", 1), living);
         assert_eq!(parse("Z", 2), living);
         assert_eq!(parse("Z", 1), None);

@@ -40,6 +40,10 @@ const LONG: Duration = Duration::from_secs(1);
 /// How long processes may outlive the command by default.
 const OUTLIVE: Duration = Duration::from_secs(30);
 
+/// How long the hold waits for processes after SIGKILL. Those of another user never end, nor do those that wait for a
+/// dead disk.
+const DYING: Duration = Duration::from_secs(10);
+
 /// A command that still runs so long after SIGHUP has survived it, as servers do that reload their files.
 const SURVIVAL: Duration = Duration::from_secs(1);
 
@@ -56,7 +60,7 @@ pub(crate) struct UnderHold<'a> {
 #[derive(Clone, Copy)]
 struct CommandEnd {
     at: Instant,
-    /// `tenure` had got a signal to end. Its sender can kill it.
+    /// `tenure` had got a signal to end, whose sender can kill it. The sender of SIGHUP may only want a reload.
     is_supervised: bool,
 }
 
@@ -66,8 +70,8 @@ pub(crate) struct Job<'a> {
     end: Option<CommandEnd>,
     /// When the last SIGHUP was passed on.
     hung_up: Option<Instant>,
-    /// The processes did not end in time.
-    pub(crate) was_killed: bool,
+    /// When the processes were killed, because they did not end in time or after Ctrl-C.
+    pub(crate) killed: Option<Instant>,
     /// The user knows that other processes outlive the command.
     told_wait: bool,
     /// The signal that has stopped the command, until the command continues.
@@ -99,7 +103,7 @@ impl<'a> Job<'a> {
             child,
             end: None,
             hung_up: None,
-            was_killed: false,
+            killed: None,
             told_wait: false,
             stopped: None,
             must_stop: false,
@@ -127,7 +131,7 @@ impl<'a> Job<'a> {
                     Change::Stopped(signal) => self.stopped = Some(signal),
                 },
                 () = sleep(RETRY), if self.stopped.is_some_and(asks) => {}
-                () = reach(kill_time) => self.kill(),
+                () = reach(kill_time) => self.kill_as_overdue(),
             }
             if let Some(signal) = self.stopped {
                 self.follow(signal);
@@ -163,9 +167,15 @@ impl<'a> Job<'a> {
         }
         let received = signals.told_to_end();
         if self.under.is_some() && (fatal.is_some() || received.is_some() || self.processes.told().is_some()) {
-            self.end = Some(CommandEnd { at: Instant::now(), is_supervised: received.is_some() });
-            let typed = [Signal::INT, Signal::QUIT].into_iter().find(ended_by).filter(|_| self.had_terminal);
-            self.processes.tell_the_rest(typed.or(self.hung_up.and(received).filter(|signal| *signal == Signal::HUP)));
+            let is_supervised = received.is_some_and(|signal| signal != Signal::HUP);
+            self.end = Some(CommandEnd { at: Instant::now(), is_supervised });
+            if self.processes.told().is_some_and(|told| told.signal != Signal::HUP) {
+                return;
+            }
+            match [Signal::INT, Signal::QUIT].into_iter().find(ended_by).filter(|_| self.had_terminal) {
+                Some(signal) => self.processes.typed(signal),
+                None => self.tell(Signal::TERM),
+            }
         }
     }
 
@@ -174,16 +184,21 @@ impl<'a> Job<'a> {
     pub(crate) async fn rest_ended(&mut self, signals: &mut Signals) {
         let (Some(UnderHold { hold, .. }), Some(end)) = (self.under, self.end) else { return };
         while hold.is_valid() && !self.processes.have_ended() {
+            if self.killed.is_some_and(|at| at.elapsed() > DYING) {
+                self.note("some processes have survived SIGKILL; releasing although they may still work");
+                break;
+            }
+            self.processes.tell_the_rest();
             if !self.told_wait && end.at.elapsed() > LONG {
                 self.told_wait = true;
                 self.note("the command has ended; holding until its other processes have ended (Ctrl-C kills them)");
             }
             tokio::select! {
                 signal = signals.ending() => match signal {
-                    Signal::INT if self.told_wait => self.processes.kill(),
+                    Signal::INT if self.told_wait => self.kill(),
                     signal => self.tell(signal),
                 },
-                () = reach(self.kill_time()) => self.kill(),
+                () = reach(self.kill_time()) => self.kill_as_overdue(),
                 () = sleep(POLL) => {}
             }
         }
@@ -192,13 +207,17 @@ impl<'a> Job<'a> {
     }
 
     fn kill_time(&self) -> Option<Instant> {
-        let under = self.under.filter(|_| !self.was_killed)?;
+        let under = self.under.filter(|_| self.killed.is_none())?;
         kill_time(under.kill_after, self.processes.told().map(|told| told.at), self.end)
     }
 
     fn kill(&mut self) {
-        self.was_killed = true;
+        self.killed.get_or_insert_with(Instant::now);
         self.processes.kill();
+    }
+
+    fn kill_as_overdue(&mut self) {
+        self.kill();
         self.note("sent SIGKILL to processes that have not ended in time; --kill-after sets that time");
     }
 

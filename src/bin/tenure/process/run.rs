@@ -206,7 +206,7 @@ async fn watch(
         job.processes.kill();
     }
     let was_told = job.processes.told().is_some();
-    let was_killed = job.was_killed;
+    let was_killed = job.killed.is_some();
     let exit = match Exit::of(job.finish(signals)?) {
         Exit::SUCCESS if was_killed => Exit::Code(LOST),
         _ if was_told && escalation == Escalation::Asked => Exit::Code(LOST),
