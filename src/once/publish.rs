@@ -26,6 +26,9 @@ use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
 /// keep the lease. The job's records are swept as often.
 const SPARE: u32 = 8;
 
+/// The first success of a job is kept shorter than later ones, by this factor. Generated names would pile up otherwise.
+const FIRST_SUCCESS: u32 = 10;
+
 /// A change of a status at a time. It may be called several times.
 pub(super) trait StatusChange: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static {}
 
@@ -99,7 +102,11 @@ impl StatusSwap {
     async fn replace(&mut self, stored: Option<&KeyValue>, before: &JobStatus, mut status: JobStatus) -> Result<bool> {
         let needed = status.next().map_or(self.now, Date::from).max(self.now).plus(self.records.keep_status);
         let old_lease = stored.map(lease_of);
-        let least_ttl = |status: &JobStatus| status.succeeded().map_or(Duration::ZERO, |_| self.records.keep_success);
+        let least_ttl = |status: &JobStatus| match (status.succeeded(), status.succeeded_before) {
+            (None, _) => Duration::ZERO,
+            (Some(_), None) => self.records.keep_success / FIRST_SUCCESS,
+            (Some(_), Some(_)) => self.records.keep_success,
+        };
         let kept_lease = old_lease.filter(|_| status.expires >= needed && least_ttl(before) == least_ttl(&status));
         let lease = kept_lease.unwrap_or_else(random_id);
         if kept_lease.is_none() {

@@ -22,6 +22,9 @@ const MAX_TEXT: usize = 500;
 pub struct JobStatus {
     done: Option<String>,
     succeeded: Option<Date>,
+    /// The success before the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) succeeded_before: Option<Date>,
     last_try: Option<JobTry>,
     given_up: Option<Date>,
     next: Option<Date>,
@@ -99,6 +102,7 @@ impl JobStatus {
     pub(super) const EMPTY: Self = Self {
         done: None,
         succeeded: None,
+        succeeded_before: None,
         last_try: None,
         given_up: None,
         next: None,
@@ -108,7 +112,8 @@ impl JobStatus {
 
     /// Returns what still counts at `now`. The last success never expires: a job may run less often than its status lasts.
     pub(super) fn at(self, now: Date) -> Self {
-        if self.has_expired(now.into()) { Self { succeeded: self.succeeded, ..Self::EMPTY } } else { self }
+        let Self { succeeded, succeeded_before, .. } = self;
+        if self.has_expired(now.into()) { Self { succeeded, succeeded_before, ..Self::EMPTY } } else { self }
     }
 
     /// The time of all slots before `window` is over.
@@ -167,6 +172,7 @@ impl JobStatus {
         if !ended.has_succeeded() {
             return;
         }
+        self.succeeded_before = self.succeeded;
         self.succeeded = ended.ended;
         let due = Date::of_slot(&ended.slot);
         self.given_up = self.given_up.filter(|given_up| Some(*given_up) != due);

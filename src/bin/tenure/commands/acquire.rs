@@ -27,7 +27,7 @@ const LONG: Duration = Duration::from_secs(5);
 /// How long this may take to find words when the limit has passed.
 const LATER: Duration = Duration::from_millis(200);
 
-/// How long etcd remembers the last success of a job. An alert on its age then works for a yearly job, too.
+/// How long etcd remembers the last success of a job. A tenth of it, for the first success, is more than a month.
 const LAST_SUCCESS: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
