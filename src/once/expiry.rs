@@ -6,8 +6,10 @@
 //! 2. Later, the record's time must be over by the clocks of its writer and of its reader. Either can be wrong, so a
 //!    *witness* has to confirm it: a newer record that is dated a third of that time after the writing, and a third before the
 //!    reading. The first span does not depend on the reader's clock, and the second not on the writer's.
-//! 3. Replicas of 0.1.2 delete a record by their own clock if it has the field `expires`. So new records do not have it.
-//! 4. Their records name no term. Such a record has expired if the reader and a newer record say so.
+//! 3. The lease is a witness, too, if a third of that time has run off it since etcd has last extended it.
+//! 4. Replicas of 0.1.2 delete a record by their own clock if it has the field `expires`. So new records do not have it.
+//! 5. Their records name no term, so rules 2 and 3 always apply. A run that is dated after `expires` is a witness, too:
+//!    otherwise what has piled up under 0.1.2 would stay.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,8 +64,16 @@ impl RecordValue {
 pub(super) struct Lifetime {
     written: Date,
     until: Date,
-    /// `None` for a record of 0.1.2.
-    third: Option<Duration>,
+    /// The record is from 0.1.2.
+    is_without_term: bool,
+}
+
+/// The dates of the records that were written after some record.
+#[derive(Default)]
+struct Newer {
+    all: BTreeSet<Date>,
+    /// The latest of those that were written under the job's lock.
+    run: Option<Date>,
 }
 
 impl Lifetime {
@@ -73,8 +83,8 @@ impl Lifetime {
         let written = value.written();
         match value.kept {
             Some(Retention { lease, term, .. }) if lease == lease_of(record) && term == read.term => None,
-            Some(Retention { until, .. }) => Some(Self { written, until, third: Some(until.since(written) / 3) }),
-            None => Some(Self { written, until: value.expires?, third: None }),
+            Some(Retention { until, .. }) => Some(Self { written, until, is_without_term: false }),
+            None => Some(Self { written, until: value.expires?, is_without_term: true }),
         }
     }
 
@@ -83,17 +93,20 @@ impl Lifetime {
         self.until <= now
     }
 
-    /// Returns how many thirds of the time have passed, if a record of this moment could become a witness.
-    pub(super) fn thirds(self, now: Date) -> Option<u128> {
-        now.since(self.written).as_nanos().checked_div(self.third?.as_nanos()).filter(|thirds| *thirds > 0)
+    /// Returns the time that a witness has to confirm.
+    pub(super) fn third(self) -> Duration {
+        self.until.since(self.written) / 3
     }
 
-    /// `newer` has the dates of the records that were written later.
-    fn is_over(self, now: Date, newer: &BTreeSet<Date>) -> bool {
-        let is_confirmed = match self.third {
-            Some(third) => newer.range(self.written.plus(third)..).next().is_some_and(|date| date.plus(third) <= now),
-            None => newer.last().is_some_and(|date| self.until <= *date),
-        };
+    /// Returns how many thirds of the time have passed, if a record of this moment could become a witness.
+    pub(super) fn thirds(self, now: Date) -> Option<u128> {
+        now.since(self.written).as_nanos().checked_div(self.third().as_nanos()).filter(|thirds| *thirds > 0)
+    }
+
+    fn is_over(self, now: Date, newer: &Newer) -> bool {
+        let first = newer.all.range(self.written.plus(self.third())..).next();
+        let is_confirmed = first.is_some_and(|date| date.plus(self.third()) <= now)
+            || (self.is_without_term && newer.run >= Some(self.until));
         self.seems_over(now) && is_confirmed
     }
 }
@@ -101,14 +114,17 @@ impl Lifetime {
 /// Returns those of a job's records that have expired, the oldest first.
 pub(super) fn expired(mut records: Vec<KeyValue>, read: ReadAt) -> Vec<KeyValue> {
     records.sort_by_key(KeyValue::mod_revision);
-    let mut newer = BTreeSet::new();
+    let mut newer = Newer::default();
     let mut expired = Vec::new();
     for record in records.into_iter().rev() {
-        let written = RecordValue::of(&record).map(|value| value.written());
+        let Some(value) = RecordValue::of(&record) else { continue };
         if Lifetime::of(&record, read).is_some_and(|lifetime| lifetime.is_over(read.now, &newer)) {
             expired.push(record);
         }
-        newer.extend(written);
+        newer.all.insert(value.written());
+        if value.token != 0 {
+            newer.run = newer.run.max(Some(value.written()));
+        }
     }
     expired.reverse();
     expired

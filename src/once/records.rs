@@ -41,7 +41,7 @@ pub(super) struct JobRecords {
     pub(super) clock: fn() -> SystemTime,
     /// How long the status stays after the last try, or after the next slot is due.
     pub(super) keep_status: Duration,
-    /// How long at least the key of the status stays if it tells of a success, also after the status has expired.
+    /// How long at least the key of the status stays if the job has succeeded twice, also after the status has expired.
     pub(super) keep_success: Duration,
 }
 
@@ -80,13 +80,32 @@ impl JobRecords {
         let at = self.read_at(&reply);
         let Some(record) = reply.take_kvs().pop() else { return Ok(false) };
         let Some(lifetime) = Lifetime::of(&record, at) else { return Ok(true) };
-        if lifetime.seems_over(at.now) && self.sweep().await?.iter().any(|gone| gone.key() == record.key()) {
-            return Ok(false);
+        if lifetime.seems_over(at.now) {
+            if self.run_off(lease_of(&record)).await.is_some_and(|passed| passed >= lifetime.third()) {
+                self.discard(&record).await?;
+                return Ok(false);
+            }
+            if self.sweep().await?.iter().any(|gone| gone.key() == record.key()) {
+                return Ok(false);
+            }
+            tracing::warn!(
+                name = self.name.as_str(),
+                slot,
+                "a slot is skipped although its record is overdue by this clock: etcd has restarted, or a clock is wrong"
+            );
         }
         if let Some(thirds) = lifetime.thirds(at.now) {
             self.witness(format!("{}asked-{thirds}", self.tries_prefix(slot)?), lease_of(&record)).await;
         }
         Ok(true)
+    }
+
+    /// Returns how much time has at least passed since etcd has granted or extended a lease, if etcd tells.
+    async fn run_off(&self, lease: i64) -> Option<Duration> {
+        let left = self.core.call(self.core.client.lease_client().time_to_live(lease, None)).await.ok()?;
+        // etcd rounds down what remains.
+        let seconds = left.granted_ttl().saturating_sub(left.ttl()).saturating_sub(1);
+        u64::try_from(seconds).ok().map(Duration::from_secs)
     }
 
     /// Writes the date beside a record and on its lease, unless `key` exists. A job with only one slot has no other witness.

@@ -42,6 +42,16 @@ impl Job {
         until("etcd answers", answers).await;
     }
 
+    /// Writes a record as 0.1.2 does.
+    async fn put_older(&self, slot: &str) -> TestResult {
+        let mut client = self.etcd.client().await?;
+        let options = PutOptions::new().with_lease(client.lease_grant(7 * 24 * 3_600, None).await?.id());
+        let expires = humantime::format_rfc3339(self.date(7)).to_string();
+        let value = json!({ "identity": "older", "token": 1, "at": 20_000 * DAY.as_secs(), "expires": expires });
+        client.put(format!("~session/once/job/{slot}"), value.to_string(), Some(options)).await?;
+        Ok(())
+    }
+
     async fn record(&self, slot: &str) -> TestResult<Option<Value>> {
         let found = self.etcd.client().await?.get(format!("~session/once/job/{slot}"), None).await?;
         Ok(found.kvs().first().map(|record| serde_json::from_slice(record.value())).transpose()?)
@@ -91,18 +101,38 @@ async fn a_job_with_one_slot_runs_again_in_time_although_etcd_restarts_daily() -
     Ok(())
 }
 
+/// Nobody has asked in between, so only the lease can confirm the clocks.
+#[tokio::test(start_paused = true)]
+async fn a_slot_runs_again_in_time_after_one_restart() -> TestResult {
+    let job = Job::new().await?;
+    assert!(job.runs(0, "slot").await?);
+    sleep(4 * DAY).await;
+    job.restart().await;
+    sleep(3 * DAY + DAY / 24).await;
+    assert!(job.runs(0, "slot").await?);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_record_of_an_older_release_expires_although_etcd_restarts_daily() -> TestResult {
+    let job = Job::new().await?;
+    job.put_older("slot").await?;
+    for day in 1..=7 {
+        sleep(DAY + Duration::from_secs(1)).await;
+        job.restart().await;
+        assert_eq!(job.runs(0, "slot").await?, day == 7);
+    }
+    Ok(())
+}
+
 /// Replicas of 0.1.2 write `expires`, and delete every record that has it by their own clock.
 #[tokio::test(start_paused = true)]
 async fn one_clock_ends_no_record_between_releases() -> TestResult {
     let job = Job::new().await?;
-    let mut client = job.etcd.client().await?;
-    let lease = client.lease_grant(7 * 24 * 3_600, None).await?.id();
-    let expires = humantime::format_rfc3339(job.date(7)).to_string();
-    let value = json!({ "identity": "older", "token": 1, "at": 20_000 * DAY.as_secs(), "expires": expires });
-    client.put("~session/once/job/older", value.to_string(), Some(PutOptions::new().with_lease(lease))).await?;
+    job.put_older("older").await?;
     assert!(job.runs(0, "newer").await?);
     assert!(job.record("newer").await?.is_some_and(|record| record.get("expires").is_none()));
-    assert!(!job.runs(8, "older").await?);
+    assert!(!job.runs(8, "older").await? && !job.runs(8, "older").await?);
 
     for _ in 0..8 {
         sleep(DAY).await;
