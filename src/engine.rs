@@ -117,11 +117,6 @@ impl Engine {
         }
     }
 
-    /// etcd allows too few operations in a transaction for a sample.
-    pub(crate) fn stop_sampling(&mut self) {
-        self.context.may_sample = false;
-    }
-
     pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
         if request.config.lease == self.context.config.lease {
             self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request.id, reply));
@@ -189,7 +184,6 @@ impl Engine {
 
     /// Watches the keys that are not young any more, hedges slow reads, and forgets the queues without places.
     pub(crate) fn tick(&mut self) {
-        self.context.is_busy = false;
         for prefix in take(&mut self.awaiting_tick) {
             if self.queues[&prefix].is_idle() {
                 self.queues.remove(&prefix);

@@ -87,13 +87,6 @@ impl Name {
         start..end
     }
 
-    /// Divides the part with two digits by the third digit. Each quarter has about one of 512 keys.
-    pub(crate) fn quarters(&self, lease: i64) -> [Range<Vec<u8>>; 4] {
-        let part = self.part(lease, 2).start;
-        let with_third = |digit: u8| [&part[..], &[digit]].concat();
-        [b'0'..b'4', b'4'..b'8', b'8'..b'c', b'c'..b'g'].map(|third| with_third(third.start)..with_third(third.end))
-    }
-
     /// The key of the place with this number.
     pub(crate) fn key(&self, lane: &str, lease: i64, number: u64) -> Key {
         format!("{}{lane}{lease:x}-{number:x}", self.prefix).into_bytes().into()

@@ -90,12 +90,6 @@ impl Batch {
         matches!(self.requests[0].op, Op::Leave { .. })
     }
 
-    pub(crate) fn has_sample(&self) -> bool {
-        self.requests
-            .iter()
-            .any(|request| matches!(request.op, Op::Enter { mode: EnterMode::ListingUnlessLong(_), .. }))
-    }
-
     fn tries(&self) -> bool {
         self.requests[0].is_try()
     }

@@ -45,8 +45,6 @@ pub(crate) struct Limits {
     pub(crate) list: usize,
     /// A queue with more keys is long: its waiters list parts of it.
     pub(crate) long: usize,
-    /// A sample says that a queue is long if it finds a key in so many [quarters](Name::quarters).
-    pub(crate) quarters: usize,
     /// How many keys a request deletes or probes. etcd allows 128 operations.
     pub(crate) chunk: usize,
     /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
@@ -54,7 +52,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) const USUAL: Self = Self { list: 48, long: 256, quarters: 4, chunk: 100, in_flight_permits: 64 };
+    pub(crate) const USUAL: Self = Self { list: 48, long: 256, chunk: 100, in_flight_permits: 64 };
 }
 
 /// What a caller asks for.
@@ -247,9 +245,6 @@ pub(crate) enum EnterMode {
     WithoutList,
     /// It also lists up to so many keys, in key order.
     Listing(usize),
-    /// The same, unless a sample says that the queue is long. etcd counts all keys for a list, and other writes wait
-    /// meanwhile.
-    ListingUnlessLong(usize),
     /// Only if no key that it would wait for is newer than this revision. It lists in either case.
     IfNoneAfter(Revision),
 }

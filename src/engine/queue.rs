@@ -35,10 +35,6 @@ pub(super) struct Context {
     /// How many more of them may be hedges or retries.
     pub(super) retry_tokens: RetryTokens,
     pub(super) throttled: Throttled,
-    /// A place has entered since the last tick.
-    pub(super) is_busy: bool,
-    /// etcd allows enough operations in a transaction for a sample, as far as is known.
-    pub(super) may_sample: bool,
     pub(super) outputs: Vec<Output>,
     numbers: Arc<KeyNumbers>,
     last_id: u64,
@@ -220,8 +216,6 @@ impl Context {
             session_key_revision: 0,
             retry_tokens: RetryTokens::default(),
             throttled: Throttled::default(),
-            is_busy: false,
-            may_sample: true,
             outputs: Vec::new(),
             numbers,
             last_id: 0,

@@ -3,8 +3,6 @@
 //! No transaction sorts or filters by create revision: every member would read the whole queue while all other writes
 //! wait.
 
-use std::ops::Range;
-
 use etcd_client::{
     Compare, CompareOp, DeleteResponse, GetOptions, GetResponse, KeyValue, PutOptions, ResponseHeader, SortOrder,
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
@@ -87,11 +85,7 @@ impl Request {
     }
 
     /// Does the same with the responses to the request's operations in a transaction at the revision `at`.
-    pub(super) fn decode_txn(&self, at: Revision, branch: Branch, mut responses: Vec<TxnOpResponse>) -> Option<Reply> {
-        // `EnterMode::ListingUnlessLong` has its list in there.
-        if let Some(TxnOpResponse::Txn(nested)) = responses.first() {
-            responses = nested.op_responses();
-        }
+    pub(super) fn decode_txn(&self, at: Revision, branch: Branch, responses: Vec<TxnOpResponse>) -> Option<Reply> {
         let mut ranges = Vec::new();
         let mut existed = Vec::new();
         for response in responses {
@@ -129,7 +123,7 @@ impl Request {
             // A try is decided by this reply, also if an earlier request has created its key.
             EnterMode::Listing(ALL) => otherwise.push(self.list(ALL)),
             EnterMode::IfNoneAfter(_) => otherwise.push(self.list_holders()),
-            EnterMode::Listing(_) | EnterMode::ListingUnlessLong(_) | EnterMode::WithoutList => {}
+            EnterMode::Listing(_) | EnterMode::WithoutList => {}
         }
         Txn::new().when(conditions).and_then(self.list_and_put(key, value, mode)).or_else(otherwise)
     }
@@ -154,21 +148,9 @@ impl Request {
         match mode {
             EnterMode::WithoutList => vec![put],
             EnterMode::Listing(limit) => vec![self.list(limit), put],
-            EnterMode::ListingUnlessLong(limit) => {
-                vec![TxnOp::txn(Txn::new().when(self.looks_long()).or_else([self.list(limit)])), put]
-            }
             // The condition has read the same keys.
             EnterMode::IfNoneAfter(_) => vec![self.list(ALL), put],
         }
-    }
-
-    /// Each quarter of the session's part has a key. That is so in every second queue of 1,000 sessions, and in one of
-    /// 90,000 with 32. etcd stops at the first empty quarter.
-    fn looks_long(&self) -> Vec<Compare> {
-        let has_key = |quarter: Range<Vec<u8>>| {
-            Compare::create_revision(quarter.start, CompareOp::Greater, 0).with_range(quarter.end)
-        };
-        self.name.quarters(self.config.lease).into_iter().take(self.config.limits.quarters).map(has_key).collect()
     }
 
     /// Lists enough keys to show that a try has no room.

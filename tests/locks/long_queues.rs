@@ -126,28 +126,3 @@ async fn a_long_queue_is_served_with_three_operations_in_a_transaction() -> Test
     })
     .await
 }
-
-/// Leases are random, so a few keys fall into a session's sample by chance.
-#[tokio::test]
-async fn a_queue_looks_long_only_if_each_quarter_of_the_sample_has_a_key() -> TestResult {
-    on_etcd(async |world: &World| {
-        for (third_digits, looks_long) in [("1259ab", false), ("46cdef", false), ("059f", true)] {
-            let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
-            let client = Client::connect([&mesh.endpoint], Some(tenure::connect_options())).await?;
-            let session = Session::builder(client).ttl(LONG).open().await?;
-            let part = format!("name/{:.2}", format!("{:x}", session.lease_id()));
-            let others = world.client().lease_grant(600, None).await?.id();
-            for digit in third_digits.chars() {
-                world.client().put(format!("{part}{digit}"), "", Some(PutOptions::new().with_lease(others))).await?;
-            }
-            let mut ticket = session.mutex("name").enqueue().await?;
-            world.client().lease_revoke(others).await?;
-            soon("it holds", ticket.granted()).await?.unlock().await?;
-            let has_listed_part = mesh.ranges().iter().any(|range| range.start == part.as_bytes());
-            assert_eq!(has_listed_part, looks_long, "{third_digits}");
-            session.close().await?;
-        }
-        Ok(())
-    })
-    .await
-}

@@ -49,21 +49,6 @@ async fn a_leader_lists_and_passes_over_more_candidates_than_fit_into_a_transact
     .await
 }
 
-/// The first request of an idle session has more, to find out whether the queue is long.
-#[tokio::test]
-async fn only_the_first_lock_of_a_session_is_refused_for_its_length() -> TestResult {
-    on_strict_etcd(async |world: &World| {
-        let session = world.session().await?;
-        for name in ["first", "second", "third"] {
-            session.mutex(name).lock().await?.unlock().await?;
-            world.quiet_requests().await;
-        }
-        assert_eq!(world.metric("grpc_server_handled_total", r#"grpc_code="InvalidArgument""#).await, 1.0);
-        Ok(())
-    })
-    .await
-}
-
 #[tokio::test]
 async fn every_kind_of_hold_works_with_three_operations() -> TestResult {
     on_strict_etcd(async |world: &World| {

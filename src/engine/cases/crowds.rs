@@ -1,7 +1,6 @@
 //! Stories of long queues, of the budget, and of shared transactions.
 
 use super::*;
-use crate::engine::messages::EnterMode::{self, ListingUnlessLong};
 use crate::engine::messages::Selection;
 
 /// Each task has a session, and a queue of three keys is long.
@@ -135,36 +134,4 @@ fn requests_under_different_leases_share_no_transaction() {
     play(&mut world, &[Acquire(0, Wait), Deadline(0), Wipe, Renew(0), Acquire(1, Wait)]);
     assert_eq!(world.packets[0].request.session_key_revision, world.packets[1].request.session_key_revision);
     assert!(world.apply(Share(0, None)).is_none());
-}
-
-/// The leases of the fourth and the second session begin with 100 and 104. So they fill two quarters of their part.
-#[test]
-fn a_place_lists_parts_and_counts_nothing_if_each_quarter_of_its_sample_has_a_key() {
-    for (quarters, looks_long) in [(1, true), (2, false)] {
-        let limits = Limits { long: 2, quarters, ..Limits::USUAL };
-        let mut world = World::new(Plan { limits, ..Plan::calm(&[Rule::MUTEX; 4], 4) });
-        play(&mut world, &[Acquire(3, Wait), Advance(0), Advance(0), Acquire(1, Wait), Advance(0), Advance(0)]);
-        assert_eq!(matches!(sent(&world)[..], [Op::ListPart(..)]), looks_long);
-    }
-}
-
-#[test]
-fn only_a_session_that_was_idle_takes_a_sample() {
-    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::READ; 3], 1) });
-    let takes_sample = |world: &World| matches!(sent(world)[..], [Op::Enter { mode: ListingUnlessLong(_), .. }]);
-    play(&mut world, &[Acquire(0, Wait)]);
-    assert!(takes_sample(&world));
-    play(&mut world, &[Advance(0), Advance(0), Acquire(2, Wait)]);
-    assert!(!takes_sample(&world));
-    play(&mut world, &[Advance(0), Advance(0), Tick(0), Acquire(1, Wait)]);
-    assert!(takes_sample(&world));
-}
-
-/// Without its list, it would need three more requests to find out that there is room.
-#[test]
-fn a_semaphore_with_room_for_a_long_queue_takes_no_sample() {
-    const PERMIT: Rule = Rule::semaphore(3, 1);
-    let mut world = World::new(long(&[PERMIT]));
-    play(&mut world, &[Acquire(0, Wait)]);
-    assert!(matches!(sent(&world)[..], [Op::Enter { mode: EnterMode::Listing(_), .. }]));
 }

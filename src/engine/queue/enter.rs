@@ -83,7 +83,6 @@ impl Queue {
                 Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
                 Step::Enter if self.facts.length > limit => enter(EnterMode::Listing(1)),
-                Step::Enter if self.needs_sample(context, place.rule) => enter(EnterMode::ListingUnlessLong(limit)),
                 Step::Enter => enter(EnterMode::Listing(limit)),
                 Step::Try(known) => enter(EnterMode::IfNoneAfter(known)),
                 Step::Peek(limit) => Op::Peek { limit },
@@ -154,7 +153,6 @@ impl Queue {
         }
         context.tell(id, PlaceEvent::Entered { created, ahead: ahead.filter(|_| tries.is_none()) });
         self.waits.young.before_first_tick.push(id);
-        context.is_busy = true;
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, &listing.keys, created);
         if listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
@@ -169,7 +167,7 @@ impl Queue {
             }
         }
         let Some(listing) = listing else {
-            // The sample says that the queue is long. Or an earlier request has created the key, and that answer is missing.
+            // An earlier request has created the key, and that answer is missing.
             self.facts.length_is_doubted |= has_asked_for_list;
             return;
         };

@@ -13,14 +13,11 @@
 //! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next read.
 //!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then reads only
 //!    the older keys. For the same reason it probes, however short the queue seems.
-//! 6. The list in [`Op::Enter`] makes etcd count all keys while other writes wait, and before etcd 3.7 also the renewals. So
-//!    a place that does not know the queue leaves that list out if a small sample says that the queue is long.
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
 use crate::engine::line::{Absence, Span};
 use crate::engine::messages::{Cause, Listed, Listing, Op, PlaceId, Selection};
-use crate::engine::rule::Rule;
 use crate::name::{Key, Revision};
 
 /// A list returns so many times more keys than a short queue needs. Then it is not repeated if some waiters give up.
@@ -30,13 +27,6 @@ const RESERVE_OF_WHOLE: usize = 16;
 impl Queue {
     pub(super) fn is_long(&self, context: &Context) -> bool {
         self.facts.length_is_doubted || self.facts.length > context.config.limits.long
-    }
-
-    /// The session has met nobody here, so thousands may be. The sample costs 5 %, and a busy session leaves it out: no
-    /// etcd serves thousands of such sessions. A large semaphore needs its list, since a long queue may leave it room.
-    pub(super) fn needs_sample(&self, context: &Context, rule: Rule) -> bool {
-        let is_large = rule.permits as usize > context.config.limits.long;
-        self.facts.length == 0 && !context.is_busy && !is_large && context.may_sample
     }
 
     /// Returns whether a list of all keys has reached up to a place.

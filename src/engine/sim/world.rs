@@ -152,8 +152,7 @@ impl World {
 
     pub(super) fn grant_lease(&mut self, s: usize) {
         self.last_id += 1;
-        // In a long queue, leases begin with 10, 11 or 20. So some share a part, and some do not. Those that begin with
-        // 100 are in the first quarter of that part.
+        // In a long queue, leases begin with 10, 11 or 20. So some share a part, and some do not.
         let is_long = self.plan.limits.long < Limits::USUAL.long;
         let digits = if is_long { [0, 0x010, 0x004, 0x100][self.last_id as usize % 4] } else { 0 };
         let lease = self.last_id + (digits << 24);

@@ -107,10 +107,6 @@ impl Core {
             }
             return reply;
         }
-        if error.has_too_many_operations() && batch.has_sample() {
-            self.report(|running| running.engine.stop_sampling());
-            return batch.fail(Failure::Again);
-        }
         for request in &batch.requests()[1..] {
             self.pass_on(request, failure, error.again());
         }
