@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::Instant;
 
-use super::descendants::Descendants;
+use super::descendants::{Descendant, Descendants};
 use super::reached::Reached;
 
 /// The child and its descendants, for the threads that signal them.
@@ -46,9 +46,11 @@ impl Processes {
         let all = self.all();
         let Some(all) = all.as_ref() else { return true };
         // This comes first, so that it sees nothing that the processes do to clean up.
-        self.tell_beside_group(all, signal);
+        let living = all.living();
+        // The group is told before the others. Otherwise a shell could see its step end, and begin the next one.
         let is_sent = all.signal_group(signal);
         all.signal_group(Signal::CONT);
+        self.tell_beside_group(&living, signal);
         // Some systems do not let anybody signal a group that has ended.
         is_sent || self.has_child_ended()
     }
@@ -56,13 +58,12 @@ impl Processes {
     /// The terminal has sent `signal` to the child's group.
     pub(crate) fn typed(&self, signal: Signal) {
         if let Some(all) = self.all().as_ref() {
-            self.tell_beside_group(all, signal);
+            self.tell_beside_group(&all.living(), signal);
         }
     }
 
-    fn tell_beside_group(&self, all: &Descendants, signal: Signal) {
-        let living = all.living();
-        for process in self.reached().request(signal, &living) {
+    fn tell_beside_group(&self, living: &[Descendant], signal: Signal) {
+        for process in self.reached().request(signal, living) {
             process.tell(signal);
         }
     }
