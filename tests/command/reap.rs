@@ -544,8 +544,9 @@ async fn an_outage_costs_one_message_and_a_crash_loop_leaves_nothing() -> TestRe
             }
             let before = entries(looping.path());
             let mut process = Running::start(Holder::command(this_program(world)?, looping.path(), "loop"))?;
-            let is_alone = |files: &[PathBuf]| files.len() == 2 && files.iter().any(|file| !before.contains(file));
-            until("only its own file and the first are there", async || is_alone(&entries(looping.path()))).await;
+            // Its own file exists only while it asks for a lease.
+            let earlier = async || entries(looping.path()).into_iter().filter(|file| before.contains(file)).collect();
+            equals("earlier files", vec![file_of(looping.path(), first.lease)], earlier).await;
             process.child.kill().await?;
         }
 
