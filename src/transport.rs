@@ -66,7 +66,7 @@ pub(crate) use self::settings::{Options, invalid};
 const RESENDS: u32 = 3;
 
 /// How many times the pause after a failed search doubles, from 30 ms.
-const DOUBLINGS: u32 = 4;
+const DOUBLINGS: u32 = 3;
 
 /// The way to a cluster, and the link that is in use.
 #[derive(Clone)]

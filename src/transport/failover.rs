@@ -25,7 +25,9 @@ impl Route {
         let begun = Instant::now();
         let overdue = old.health.unanswered().overdue(begun);
         let is_alive = || !old.health.is_over() && old.health.unanswered().has_answered_since(begun);
-        let link = match search(self, given, Some(old), &overdue).await {
+        // A connection that has ended says nothing about the kinds that were on their way.
+        let failing = if old.health.is_over() { &[][..] } else { &overdue };
+        let link = match search(self, given, Some(old), failing).await {
             Ok(Best::Serves(link)) => link,
             Ok(Best::Reads(link)) => put_up_with(link),
             Err(_) if is_alive() => put_up_with(old.clone()),

@@ -39,7 +39,7 @@ pub(crate) fn silence(sent: Moment, ttl: Duration, streams: usize) -> Option<Mom
 }
 
 /// Returns the longest pause before a broken stream is opened again. Its random part can double it. The client pauses, too: up to
-/// half a second between two searches for etcd. With the default TTL, both pauses together must stay below a second.
+/// a quarter of a second between two searches for etcd. With the default TTL, both pauses together must stay below a second.
 pub(crate) fn pause(ttl: Duration) -> Duration {
     ttl / 40
 }
