@@ -9,8 +9,8 @@ use std::time::SystemTime;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::Schedule;
 use super::claim::give_try_back;
+use super::{Schedule, own_shutdown};
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::guard::runner::{Runner, WorkEnd};
@@ -116,7 +116,13 @@ impl Schedule<'_> {
     {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
-            let outcome = runner.run(async { work(slot.clone()).await.map_err(text) }).await;
+            let working = own_shutdown::notice(&slot.ending, async { work(slot.clone()).await.map_err(text) });
+            let outcome = match runner.run(working).await {
+                WorkEnd::Finished((result, _)) | WorkEnd::Heeded((result, true)) => WorkEnd::Finished(result),
+                WorkEnd::Heeded((result, false)) => WorkEnd::Heeded(result),
+                WorkEnd::Dropped => WorkEnd::Dropped,
+                WorkEnd::Panicked(panic) => WorkEnd::Panicked(panic),
+            };
             settle(&slot, outcome, &shutdown).await?;
         }
         Ok(())
