@@ -7,9 +7,8 @@
 //!    *witness* has to confirm it: a newer record that is dated a third of that time after the writing, and a third before the
 //!    reading. The first span does not depend on the reader's clock, and the second not on the writer's.
 //! 3. The lease is a witness, too, if a third of that time has run off it since etcd has last extended it.
-//! 4. Replicas of 0.1.2 delete a record by their own clock if it has the field `expires`. So new records do not have it.
-//! 5. Their records name no term, so rules 2 and 3 always apply. A run that is dated after `expires` is a witness, too:
-//!    otherwise what has piled up under 0.1.2 would stay.
+//! 4. Every record also has the field `expires`, by which replicas of 0.1.2 delete it. Their own records name no term, and keep
+//!    their meaning: they count until the reader's clock has passed that date.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +28,7 @@ pub(super) struct RecordValue {
     pub(super) at: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) kept: Option<Retention>,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) expires: Option<Date>,
 }
 
@@ -68,14 +67,6 @@ pub(super) struct Lifetime {
     is_without_term: bool,
 }
 
-/// The dates of the records that were written after some record.
-#[derive(Default)]
-struct Newer {
-    all: BTreeSet<Date>,
-    /// The latest of those that were written under the job's lock.
-    run: Option<Date>,
-}
-
 impl Lifetime {
     /// Returns `None` if only its lease ends the record.
     pub(super) fn of(record: &KeyValue, read: ReadAt) -> Option<Self> {
@@ -100,13 +91,13 @@ impl Lifetime {
 
     /// Returns how many thirds of the time have passed, if a record of this moment could become a witness.
     pub(super) fn thirds(self, now: Date) -> Option<u128> {
-        now.since(self.written).as_nanos().checked_div(self.third().as_nanos()).filter(|thirds| *thirds > 0)
+        let thirds = now.since(self.written).as_nanos().checked_div(self.third().as_nanos());
+        thirds.filter(|thirds| *thirds > 0 && !self.is_without_term)
     }
 
-    fn is_over(self, now: Date, newer: &Newer) -> bool {
-        let first = newer.all.range(self.written.plus(self.third())..).next();
-        let is_confirmed = first.is_some_and(|date| date.plus(self.third()) <= now)
-            || (self.is_without_term && newer.run >= Some(self.until));
+    fn is_over(self, now: Date, newer: &BTreeSet<Date>) -> bool {
+        let first = newer.range(self.written.plus(self.third())..).next();
+        let is_confirmed = self.is_without_term || first.is_some_and(|date| date.plus(self.third()) <= now);
         self.seems_over(now) && is_confirmed
     }
 }
@@ -114,17 +105,15 @@ impl Lifetime {
 /// Returns those of a job's records that have expired, the oldest first.
 pub(super) fn expired(mut records: Vec<KeyValue>, read: ReadAt) -> Vec<KeyValue> {
     records.sort_by_key(KeyValue::mod_revision);
-    let mut newer = Newer::default();
+    // The dates of the records that were written later.
+    let mut newer = BTreeSet::new();
     let mut expired = Vec::new();
     for record in records.into_iter().rev() {
         let Some(value) = RecordValue::of(&record) else { continue };
         if Lifetime::of(&record, read).is_some_and(|lifetime| lifetime.is_over(read.now, &newer)) {
             expired.push(record);
         }
-        newer.all.insert(value.written());
-        if value.token != 0 {
-            newer.run = newer.run.max(Some(value.written()));
-        }
+        newer.insert(value.written());
     }
     expired.reverse();
     expired

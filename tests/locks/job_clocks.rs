@@ -125,14 +125,14 @@ async fn the_only_record_of_an_older_release_expires_although_etcd_restarts_dail
     Ok(())
 }
 
-/// Replicas of 0.1.2 write `expires`, and delete every record that has it by their own clock.
+/// Replicas of 0.1.2 write `expires`, and read it.
 #[tokio::test(start_paused = true)]
-async fn one_clock_ends_no_record_between_releases() -> TestResult {
+async fn records_keep_their_meaning_between_releases() -> TestResult {
     let job = Job::new().await?;
     job.put_older("older").await?;
     assert!(job.runs(0, "newer").await?);
-    assert!(job.record("newer").await?.is_some_and(|record| record.get("expires").is_none()));
-    assert!(!job.runs(8, "older").await? && !job.runs(8, "older").await?);
+    assert!(job.record("newer").await?.is_some_and(|record| record["expires"] == record["kept"]["until"]));
+    assert!(!job.runs(0, "older").await? && !job.runs(8, "newer").await?);
 
     for _ in 0..8 {
         sleep(DAY).await;
@@ -154,5 +154,19 @@ async fn the_last_success_outlasts_the_status() -> TestResult {
     assert_eq!(viewer.job("job").await?, None);
     job.once.claim("february").await?.ok_or("it has run")?.fail("the disk is full").await;
     assert_eq!(viewer.job("job").await?.and_then(|status| status.succeeded()), Some(succeeded));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_finishes_and_asks_for_the_shutdown_itself_has_succeeded() -> TestResult {
+    let job = Job::new().await?;
+    let shutdown = tokio_util::sync::CancellationToken::new();
+    let work = async |_| {
+        shutdown.cancel();
+        Ok::<_, String>(())
+    };
+    job.once.claim_every(DAY)?.run(shutdown.clone(), work).await?;
+    let status = tenure::Viewer::new(job.etcd.client().await?).job("job").await?.ok_or("no status")?;
+    assert!(status.done().is_some());
     Ok(())
 }
