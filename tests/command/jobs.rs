@@ -147,7 +147,8 @@ async fn short_runs_delete_all_records_that_are_overdue() -> TestResult {
 async fn a_quiet_job_says_that_it_skips_a_slot_in_doubt() -> TestResult {
     on_etcd(async |world: &World| {
         let options = PutOptions::new().with_lease(world.client().lease_grant(3_600, None).await?.id());
-        let value = r#"{"identity":"older","token":1,"at":1,"expires":"2021-01-01T00:00:00Z"}"#;
+        let value =
+            r#"{"identity":"other","token":1,"at":1,"kept":{"until":"2021-01-01T00:00:00Z","lease":1,"term":1}}"#;
         world.client().put("~session/once/report/daily", value, Some(options)).await?;
         let ended = output(tenure(world, &["once", "--quiet", "report", "daily", "--", "false"])).await?;
         let said = String::from_utf8(ended.stderr)?;

@@ -166,7 +166,7 @@ async fn work_that_finishes_and_asks_for_the_shutdown_itself_has_succeeded() -> 
         Ok::<_, String>(())
     };
     job.once.claim_every(DAY)?.run(shutdown.clone(), work).await?;
-    let status = tenure::Viewer::new(job.etcd.client().await?).job("job").await?.ok_or("no status")?;
+    let status = Viewer::new(job.etcd.client().await?).job("job").await?.ok_or("no status")?;
     assert!(status.done().is_some());
     Ok(())
 }
