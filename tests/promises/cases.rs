@@ -281,7 +281,7 @@ async fn a_slot_that_the_shutdown_has_broken_off_is_tried_again() -> TestResult 
     let due = SystemTime::now() - HOUR;
     let shutdown = &CancellationToken::new();
     let work = |_| async move {
-        shutdown.cancel();
+        std::thread::scope(|scope| drop(scope.spawn(|| shutdown.cancel())));
         Ok::<_, Error>(())
     };
     job.claim_at([due])?.run(shutdown.clone(), work).await?;
