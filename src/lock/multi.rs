@@ -82,7 +82,8 @@ impl Session {
     /// are released, and the call starts again.
     ///
     /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it asks for all others in one
-    /// transaction. If one of them is taken, it takes those before that one, and waits.
+    /// transaction. If one of them is taken, it takes those before that one, and waits. If other keys lie further down below
+    /// one of the names, it takes them all one by one.
     ///
     /// # Errors
     ///
@@ -266,12 +267,14 @@ impl WaitForAll {
 impl Gathered {
     /// Locks the mutexes in their order.
     async fn complete(&mut self, mutexes: &[Mutex], wait: WaitForAll) -> Result<Option<MultiGuard>> {
-        // How many names to try next. The first is locked alone, so of two calls with the same names only one tries the others.
-        let mut width = 1;
+        // Up to here, names are locked one by one. The first always is, so of two calls with the same names only one tries the others.
+        let mut singly_until = 1;
+        // How many names to try next.
+        let mut width = TOGETHER;
         while let rest @ [next, ..] = &mutexes[self.guards.len()..] {
             let tried = &rest[..width.min(rest.len())];
             width = TOGETHER;
-            if tried.len() <= 1 {
+            if tried.len() <= 1 || self.guards.len() < singly_until {
                 let Some(guard) = unless_lost(&self.guards, wait.lock(next)).await?? else { return Ok(None) };
                 self.add(guard);
                 continue;
@@ -288,7 +291,7 @@ impl Gathered {
                     self.has_met_others = true;
                     width = index;
                 }
-                Ok(Together::Undecided) => width = tried.len() / 2,
+                Ok(Together::Undecided) => singly_until = self.guards.len() + tried.len(),
                 Err(_) => width = 1,
             }
         }

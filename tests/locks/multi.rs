@@ -360,3 +360,24 @@ async fn closing_the_session_ends_all_of_them() -> TestResult {
     })
     .await
 }
+
+/// Such keys fail the shared transaction. It is not tried again for each name.
+#[tokio::test(start_paused = true)]
+async fn names_with_keys_further_down_take_one_round_trip_each() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let names: Vec<_> = (100..165).map(|number| format!("accounts/{number}")).collect();
+    for name in &names {
+        etcd.client().await?.put(format!("{name}/history/1"), "", None).await?;
+    }
+    let session = etcd.session(LONG).await?;
+    let latency = Duration::from_millis(10);
+    etcd.latency(latency);
+    let begun = tokio::time::Instant::now();
+    session.mutex(&names[0]).lock().await?.unlock().await?;
+    let round_trip = begun.elapsed() / 2;
+
+    let begun = tokio::time::Instant::now();
+    let guards = session.lock_all(&names).await?;
+    assert!(begun.elapsed() <= 70 * round_trip, "{:?}, with round trips of {round_trip:?}", begun.elapsed());
+    Ok(guards.unlock().await?)
+}
