@@ -255,8 +255,9 @@ fn the_table_has_every_public_call_that_waits() {
 }
 
 impl Caller {
-    fn names(&self) -> [String; 2] {
-        [self.name.clone(), format!("{}-too", self.name)]
+    /// The first is locked alone, and the other two share a transaction.
+    fn names(&self) -> [String; 3] {
+        [self.name.clone(), format!("{}-second", self.name), format!("{}-third", self.name)]
     }
 
     /// One time that is due, and one that no test lives to see.
