@@ -8,7 +8,7 @@
 //!    reading. The first span does not depend on the reader's clock, and the second not on the writer's.
 //! 3. The lease is a witness, too, if a third of that time has run off it since etcd has last extended it.
 //! 4. Every record also has the field `expires`, by which replicas of 0.1.2 delete it. Their own records name no term, and keep
-//!    their meaning: they count until the reader's clock has passed that date.
+//!    their meaning: the reader's clock alone decides when a sweep deletes them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -85,7 +85,9 @@ impl JobRecords {
                 self.discard(&record).await?;
                 return Ok(false);
             }
-            if self.sweep().await?.iter().any(|gone| gone.key() == record.key()) {
+            self.sweep().await?;
+            // Another replica may have deleted it, too.
+            if self.record(slot).await?.is_none() {
                 return Ok(false);
             }
             tracing::warn!(

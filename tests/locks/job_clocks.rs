@@ -113,6 +113,29 @@ async fn a_slot_runs_again_in_time_after_one_restart() -> TestResult {
     Ok(())
 }
 
+/// The other replica deletes the record at any moment of our call, and then fails.
+#[tokio::test(start_paused = true)]
+async fn a_slot_is_not_skipped_for_a_record_that_another_replica_has_just_deleted() -> TestResult {
+    for delay in (0..16).map(Duration::from_millis) {
+        let job = Job::new().await?;
+        let other = job.etcd.session(10 * DAY).await?.once("job");
+        assert!(job.runs(0, "slot").await?);
+        sleep(4 * DAY).await;
+        job.restart().await;
+        other.forget("no slot").await?;
+        sleep(3 * DAY + DAY / 24).await;
+        job.etcd.set_date(job.date(0));
+        let ours = async {
+            sleep(delay).await;
+            job.runs(0, "slot").await
+        };
+        let (theirs, ours) = tokio::join!(async { other.claim("slot").await.map(drop) }, ours);
+        theirs?;
+        assert!(ours?, "{delay:?} after the other");
+    }
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_only_record_of_an_older_release_expires_although_etcd_restarts_daily() -> TestResult {
     let job = Job::new().await?;
