@@ -8,7 +8,7 @@
 //! | a call ends within 0.5 s, or fails without having cost etcd anything | is full |
 //! | a call is late, times out or meets "too many requests", and no other has filled the budget meanwhile; or the lease expires | has no token for a hedge, and at most 2 for retries. etcd now counts as slow |
 //! | etcd answers, however late | has all tokens for retries |
-//! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry, or else for a hedge |
+//! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry if it has fewer than 2, or else for a hedge |
 //!
 //! So a member that hangs is got round as long as another one answers. If all of etcd is slow, hedges would only add to its
 //! load. A session then has about one extra request on its way, and learns from it when etcd is back.
@@ -205,6 +205,16 @@ mod tests {
             assert_eq!(spend(&budget, RetryKind::Hedge), 0);
         }
         assert_eq!(begun.elapsed(), 10 * PERIOD, "two retries were left");
+    }
+
+    /// The member may still hang, and the next call with a time limit has to get round it.
+    #[tokio::test(start_paused = true)]
+    async fn a_hedge_is_allowed_one_period_after_a_call_has_timed_out() {
+        let budget = Budget::new(PERIOD);
+        call(&budget, PERIOD, &Err(CallError::TimedOut)).await;
+        let begun = Instant::now();
+        budget.acquire(RetryKind::Hedge).await;
+        assert_eq!(begun.elapsed(), PERIOD);
     }
 
     /// The connection to a member that hangs counts as silent only after the first hedges have taken it.

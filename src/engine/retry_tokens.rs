@@ -24,6 +24,9 @@ impl RetryTokens {
     /// If one of three members hangs, a request and ten hedges all reach it once in 177,147 times.
     pub(crate) const FULL: Self = Self { hedges: 10, retries: 12 };
 
+    /// The retries that a session has without any answer of etcd.
+    const UNANSWERED_RETRIES: u32 = 2;
+
     pub(crate) fn allows(self, kind: RetryKind) -> bool {
         match kind {
             RetryKind::Hedge => self.hedges > 0,
@@ -44,7 +47,7 @@ impl RetryTokens {
 
     /// Retries come first, since a caller cannot go on without them.
     pub(crate) fn refill(&mut self, requests: u32) {
-        let retries = requests.min(Self::FULL.retries - self.retries);
+        let retries = requests.min(Self::UNANSWERED_RETRIES.saturating_sub(self.retries));
         self.retries += retries;
         self.hedges += (requests - retries).min(Self::FULL.hedges - self.hedges);
     }
@@ -53,10 +56,9 @@ impl RetryTokens {
         self.retries = Self::FULL.retries;
     }
 
-    /// Leaves no hedge, and two retries at most.
     pub(crate) fn cut(&mut self) {
         self.hedges = 0;
-        self.retries = self.retries.min(2);
+        self.retries = self.retries.min(Self::UNANSWERED_RETRIES);
     }
 }
 
