@@ -51,9 +51,13 @@ fn remark(keys: &[Vec<u8>]) -> String {
     // Beside other keys, the crate's own are rarely the cause: the session has written one of them when it opened.
     let namespaces: Option<Vec<_>> = distinct.iter().map(|key| Some(key.split_once(RESERVED)?.0)).collect();
     match namespaces.as_deref() {
-        Some([namespace, ..]) => format!(
+        Some(["", ..]) => format!(
             "{asked}: Tenure keeps keys of its own there. Either grant the role `readwrite` on the prefix \
-             \"{namespace}{RESERVED}\", or set a `namespace` that the role covers, which needs no administrator"
+             \"{RESERVED}\", or set a `namespace` that the role covers, which needs no administrator"
+        ),
+        Some([namespace, ..]) => format!(
+            "{asked}: check that the role has `readwrite` on the prefix \"{namespace}\", and that etcd knows the user. \
+             Without a password, the user is the common name of the certificate"
         ),
         _ => asked,
     }

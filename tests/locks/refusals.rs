@@ -204,6 +204,10 @@ async fn a_role_for_the_own_prefix_is_told_both_ways_out() -> TestResult {
             assert!(error.to_string().contains(part), "{error}");
         }
 
+        let error = soon("an answer", Session::builder(client.clone()).namespace("theirs/").open()).await.unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains("`readwrite` on the prefix \"theirs/\"") && !text.contains("`namespace`"), "{text}");
+
         let session = Session::builder(client).namespace("ours/").open().await?;
         session.mutex("name").lock().await?.unlock().await?;
         session.close().await?;
