@@ -343,7 +343,9 @@ impl Error {
         let Self::Etcd { code, message, .. } = self else { return Self::Unknown };
         let source = match self.status() {
             Some(status) => etcd_client::Error::GRpcStatus(status.clone()).into(),
-            None if self.may_pass() => etcd_client::Error::IoError(std::io::Error::other(message.clone())).into(),
+            None if self.cause().is_some() && self.may_pass() => {
+                etcd_client::Error::IoError(std::io::Error::other(message.clone())).into()
+            }
             None => message.as_str().into(),
         };
         Self::Etcd { code: *code, message: message.clone(), source }

@@ -2,16 +2,24 @@
 //! decisions read them.
 
 use std::error::Error as StdError;
+use std::fmt;
 use std::sync::Arc;
 
 use tonic::Status;
 
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error("{text}")]
 struct Remark {
     text: String,
     /// The status as it came.
     source: Status,
+}
+
+/// tonic prints this in the text of a status.
+impl fmt::Debug for Remark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
 }
 
 /// Returns `status` with a `text` that is shown behind its own words.

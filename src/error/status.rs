@@ -194,8 +194,14 @@ pub(crate) fn unsent(reason: Status) -> Status {
     status
 }
 
-#[derive(Debug)]
 struct Unsent(Status);
+
+/// tonic prints this in the text of a status.
+impl fmt::Debug for Unsent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&super::text::said(&self.0))
+    }
+}
 
 impl fmt::Display for Unsent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -117,7 +117,7 @@ pub(super) fn hint(status: &Status) -> Option<&'static str> {
     row.map(|(_, hint)| *hint)
 }
 
-fn said(status: &Status) -> String {
+pub(super) fn said(status: &Status) -> String {
     cause(status.source()).unwrap_or_else(|| status.message().to_owned())
 }
 

@@ -207,6 +207,8 @@ async fn a_role_for_the_own_prefix_is_told_both_ways_out() -> TestResult {
         let error = soon("an answer", Session::builder(client.clone()).namespace("theirs/").open()).await.unwrap_err();
         let text = error.to_string();
         assert!(text.contains("`readwrite` on the prefix \"theirs/\"") && !text.contains("`namespace`"), "{text}");
+        let causes = format!("{:#}", anyhow::Error::from(error));
+        assert!(!causes.contains("Status {"), "a cause is dumped: {causes}");
 
         let session = Session::builder(client).namespace("ours/").open().await?;
         session.mutex("name").lock().await?.unlock().await?;
