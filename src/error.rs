@@ -335,7 +335,7 @@ impl Error {
 
     /// Returns whether the text suggests another setting, such as another scheme.
     pub(crate) fn has_hint(&self) -> bool {
-        self.status().is_some_and(|status| text::hint(status).is_some())
+        self.status().is_some_and(|status| text::hint(status).is_some() || status.message().starts_with(NO_MEMBER))
     }
 
     /// The same refusal, for another caller.
