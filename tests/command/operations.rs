@@ -321,7 +321,7 @@ async fn every_command_of_the_troubleshooting_page_works() -> TestResult {
             let output = soon(command, shell.output()).await?;
             // macOS has no `timeout`.
             if command.trim_start().starts_with("timeout ") && output.status.code() == Some(127) {
-                println!("skipped: `timeout` is not installed");
+                crate::common::skip("`timeout` is not installed");
                 continue;
             }
             // 124: a time limit ended what would go on.

@@ -369,7 +369,7 @@ async fn nohup_protects_a_command_without_proc() -> TestResult {
     let hide = format!("mount -t tmpfs none /proc && mkdir /proc/self && ln -s {TENURE} /proc/self/exe && exec \"$@\"");
     let unshare = ["--mount", "sh", "-c", &hide, "sh"];
     if !Command::new("unshare").args(unshare).arg("true").status().await.is_ok_and(|status| status.success()) {
-        println!("skipped: this user may not make a mount namespace");
+        crate::common::skip("this user may not make a mount namespace");
         return Ok(());
     }
     on_etcd(async |world: &World| {

@@ -250,7 +250,7 @@ async fn a_forked_child_keeps_the_lease_and_another_program_does_not() -> TestRe
                 assert_eq!(reap(world, dir.path(), &[]).await?, "");
                 child.kill().await?;
             }
-            Err(error) => println!("skipped: cannot share the descriptor of another process: {error}"),
+            Err(error) => crate::common::skip(&format!("cannot share the descriptor of another process: {error}")),
         }
         // `cat` lives until the holder's input is closed.
         follow(world, dir.path())?.says(&holder.reaped("parent")).await
@@ -478,7 +478,7 @@ async fn a_container_has_its_own_process_ids_and_paths() -> TestResult {
             program("unshare", world, &[&flags[..], &["sh", "-c", &script, "sh", command]].concat())
         };
         if !output(container("true")).await?.status.success() {
-            println!("skipped: cannot make namespaces");
+            crate::common::skip("cannot make namespaces");
             return Ok(());
         }
         let command = Holder::command(container(text(&env::current_exe()?)), inside.path(), "pod");

@@ -95,7 +95,7 @@ impl Browser {
         driver.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0).kill_on_drop(true);
         let mut driver = match driver.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                println!("skipped: chromedriver is not installed");
+                crate::common::skip("chromedriver is not installed");
                 return Ok(None);
             }
             driver => driver?,

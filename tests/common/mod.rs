@@ -16,7 +16,7 @@ pub(crate) mod web_proxy;
 
 use std::fmt::Debug;
 use std::future::ready;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::panic::resume_unwind;
 use std::pin::Pin;
@@ -53,6 +53,11 @@ pub(crate) const LONG: Duration = Duration::from_secs(120);
 /// asks for a long one.
 pub(crate) fn short() -> bool {
     std::env::var_os("TENURE_FULL").is_none()
+}
+
+/// Says that a test cannot run on this machine. `cargo test` would hide what `println!` says in a test that passes.
+pub(crate) fn skip(reason: &str) {
+    io::stderr().write_all(format!("\nskipped: {reason}\n").as_bytes()).expect("standard error is open");
 }
 
 /// Random numbers that are the same in each run, unless `TENURE_SEED` changes.

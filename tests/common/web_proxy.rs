@@ -42,7 +42,7 @@ impl Program {
     pub(crate) fn is_missing(self) -> bool {
         let is_missing = self.path().is_none();
         if is_missing {
-            println!("skipped: {} is not installed (scripts/setup --all installs it)", self.name());
+            crate::common::skip(&format!("{} is not installed (scripts/setup --all installs it)", self.name()));
         }
         is_missing
     }

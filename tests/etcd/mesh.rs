@@ -170,7 +170,7 @@ async fn the_outcome_of_a_write_to_a_full_database_is_unknown() -> TestResult {
             break error;
         }
         if session.client().status().await?.db_size() > 2_000_000 {
-            println!("skipped: this etcd does not count nested transactions against its quota");
+            crate::common::skip("this etcd does not count nested transactions against its quota");
             return Ok(session.close().await?);
         }
     };
