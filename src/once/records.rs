@@ -156,8 +156,8 @@ impl JobRecords {
         Ok(())
     }
 
-    /// Discards the records that have expired, and returns them.
-    pub(super) async fn sweep(&self) -> Result<Vec<KeyValue>> {
+    /// Discards the records that have expired.
+    pub(super) async fn sweep(&self) -> Result<()> {
         let mut records = Vec::new();
         let mut at = None;
         for room in [DONE, TRIES] {
@@ -177,7 +177,7 @@ impl JobRecords {
         for some in expired.chunks(AT_ONCE) {
             try_join_all(some.iter().map(|record| self.discard(record))).await?;
         }
-        Ok(expired)
+        Ok(())
     }
 
     /// Grants a lease, and returns the Raft term in which etcd has answered.
