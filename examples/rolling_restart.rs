@@ -1,4 +1,4 @@
-//! Three replicas are restarted one after the other. A leader first hands over to the replica with the newest data.
+//! Three replicas are restarted one after the other. A leader first transfers to the replica with the newest data.
 //! Otherwise a replica could lead that has just started, and still has to read everything.
 //!
 //! Each replica registers a key that says how many entries it has read. Before its restart, the leader reads these keys,
@@ -87,7 +87,7 @@ impl Replica {
         Ok(Self { session, election, read, shutdown, running })
     }
 
-    /// Stops this replica. If it leads, it first hands over to the best of the others.
+    /// Stops this replica. If it leads, it first transfers to the best of the others.
     async fn stop(self, client: &mut Client) -> anyhow::Result<()> {
         if let Some(term) = self.election.term() {
             let (heir, entries) = self.freshest(client).await?;

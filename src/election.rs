@@ -92,7 +92,7 @@ impl Election {
     }
 
     /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
-    /// hands over to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
+    /// transfers to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
     ///
     /// At shutdown, and usually in [`step_down`](Self::step_down), a leader resigns for the candidate with the highest
     /// priority. The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
@@ -104,7 +104,7 @@ impl Election {
     /// `step_down`.
     ///
     /// The term goes on if the preferred candidate does not answer, or if a candidate before it cannot give way, such as a
-    /// Go client. A leader that knows no priorities never hands over.
+    /// Go client. A leader that knows no priorities never transfers.
     ///
     /// # Examples
     ///
@@ -128,7 +128,7 @@ impl Election {
         self
     }
 
-    /// Sets how long this replica leads before it hands over to a higher [`priority`](Self::priority). It also has to be
+    /// Sets how long this replica leads before it transfers to a higher [`priority`](Self::priority). It also has to be
     /// a candidate for this long, without failing renewals, before its own priority ends the term of another.
     ///
     /// The default is three TTLs, so that a lease has to prove itself. After each term that was shorter than ten times

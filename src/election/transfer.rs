@@ -1,4 +1,4 @@
-//! A leader hands over to a candidate of its choice.
+//! A leader transfers the leadership to a candidate of its choice.
 //!
 //! 1. A key is deleted only by its owner. Candidates between the leader and its successor queue again at the back, and
 //!    the leader resigns only after it has seen that they have.
@@ -42,7 +42,7 @@ impl Leadership {
     /// while it waits in a call of this crate. A Go client cannot, and neither can a crashed process or a
     /// [`Ticket`](crate::Ticket) that nobody awaits.
     ///
-    /// `cargo run --example rolling_restart` hands over to the replica with the newest data.
+    /// `cargo run --example rolling_restart` transfers to the replica with the newest data.
     ///
     /// # Errors
     ///

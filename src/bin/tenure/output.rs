@@ -108,7 +108,7 @@ impl Output {
         self.aside(format_args!("tenure: {name}: {who} asks you to release it: {why}"), &object);
     }
 
-    /// Waits until a leader has to hand over to a higher priority, and reports that on standard error.
+    /// Waits until a leader has to transfer to a higher priority, and reports that on standard error.
     pub(crate) async fn when_outranked(self, hold: &Hold) {
         hold.outranked().await;
         self.note(format_args!("{}: handing over to a candidate with a higher priority", hold.name()));

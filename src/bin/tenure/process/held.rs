@@ -31,7 +31,7 @@ impl Hold {
         }
     }
 
-    /// Completes when a leader has to hand over to a higher priority.
+    /// Completes when a leader has to transfer to a higher priority.
     pub(crate) async fn outranked(&self) {
         let Self::Ranked(term, election) = self else { return pending().await };
         election.outranked(term).await;
