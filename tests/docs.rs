@@ -458,7 +458,7 @@ fn the_go_before_is_go() -> TestResult {
     let blocks = guides("go");
     assert!(!blocks.is_empty());
     let Some(gofmt) = tool("gofmt", "peers/go/toolchain/go/bin") else {
-        crate::common::skip("no gofmt here");
+        common::skip("no gofmt here");
         return Ok(());
     };
     let dir = tempfile::tempdir()?;
@@ -479,7 +479,7 @@ async fn the_redis_before_is_a_lock() -> TestResult {
     let blocks = guides("redis");
     let [block] = blocks.as_slice() else { return Err("one block".into()) };
     let (Some(server), Some(cli)) = (tool("redis-server", "peers"), tool("redis-cli", "peers")) else {
-        crate::common::skip("no redis-server here");
+        common::skip("no redis-server here");
         return Ok(());
     };
     let dir = tempfile::tempdir()?;
