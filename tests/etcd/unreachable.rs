@@ -24,8 +24,9 @@ async fn nobody_there_is_an_error_within_two_seconds() -> TestResult {
         assert!(matches!(error, Error::Etcd { code: 14, .. }) && error.is_transient(), "{error:?}");
         assert_eq!(error.to_string(), format!("etcd at {closed}: connection refused"));
         assert!(error.source().is_some_and(|cause| cause.is::<etcd_client::Error>()), "{error:?}");
-        let causes = format!("{:#}", anyhow::Error::from(error));
-        assert!(!causes.contains('{'), "a cause is dumped: {causes}");
+        for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+            assert!(!cause.to_string().contains('{'), "a cause is dumped: {cause}");
+        }
     }
     assert!(begun.elapsed() < Duration::from_millis(2_500), "it took {:?}", begun.elapsed());
     Ok(())
