@@ -232,7 +232,7 @@ async fn a_timeout_is_kept_while_etcd_hangs() -> TestResult {
 async fn the_first_process_of_a_namespace_can_lock() -> TestResult {
     let unshare = ["--pid", "--fork", "--mount-proc"];
     if !Command::new("unshare").args(unshare).arg("true").status().await.is_ok_and(|status| status.success()) {
-        crate::common::skip("this user may not make a PID namespace");
+        common::skip("this user may not make a PID namespace");
         return Ok(());
     }
     on_etcd(async |world: &World| {
