@@ -172,7 +172,8 @@ pub enum Loss {
     #[error("the lease was not renewed before its deadline")]
     Expired,
     /// etcd no longer knows the lease: an operator revoked it, or etcd expired it too early, for example after its
-    /// leader was frozen.
+    /// leader was frozen. It also stands for [`Rewound`](Self::Rewound) if etcd is too slow to show that within half a
+    /// second: the hold ends without waiting for the exact reason.
     #[error("the lease was revoked")]
     Revoked,
     /// Somebody else deleted the key of the hold. The lease is alive.
