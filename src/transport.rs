@@ -2,7 +2,7 @@
 //!
 //! 1. Clones of [`Transport`] share one connection, the *link*. A request takes the link unless some kind of request is
 //!    [overdue](unanswered) there, and otherwise waits for the next one. All requests share the search for it. If the member
-//!    still serves reads, only the overdue kinds wait.
+//!    still serves reads, only the overdue kinds wait. Renewals do not wait while it is only silent.
 //! 2. Each search reads the connect options and resolves the names again, so that replaced certificates and moved members
 //!    are found.
 //! 3. If a member fails, the watches on its link [break](exchange), so that they move, too. Other requests stay there.

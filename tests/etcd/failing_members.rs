@@ -160,6 +160,22 @@ async fn uneven_answers_on_all_ways_cause_no_jeopardy() -> TestResult {
     Ok(())
 }
 
+/// A stream takes no further renewal before its first answer. A second stream has to leave meanwhile, although the connection
+/// waits for a search. Otherwise two delays add up.
+#[tokio::test]
+async fn a_second_stream_of_renewals_does_not_wait_for_the_first_answer() -> TestResult {
+    const LATE: Duration = Duration::from_millis(4_500);
+    let world = World::on(Etcd::start().await?).await?;
+    let way = world.detour()?;
+    let session = Session::connect(&way.endpoint).await?;
+    way.link.set(Mode::LateAnswers(LATE));
+    let first = session.deadline();
+    let gained = || session.deadline().remaining().saturating_sub(first.remaining());
+    until("a later renewal is acknowledged", async || gained() > LATE / 2).await;
+    assert!(gained() < LATE - Duration::from_millis(100), "it was sent after {:?}", gained());
+    Ok(())
+}
+
 /// A connection is pinged after 5 s of silence, as after a restart of etcd. If it ended, all answers on their way would be lost.
 #[tokio::test]
 async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {
