@@ -33,10 +33,11 @@ struct State<T, E> {
 type Attempt<T, E> = Shared<BoxFuture<'static, (Result<T, Arc<E>>, Instant)>>;
 
 /// An outcome of now, or the last success if there is none now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome<T> {
+#[derive(Debug)]
+pub(super) enum Outcome<T, E = io::Error> {
     New(T),
-    Earlier(T),
+    /// With the reason why there is none now.
+    Earlier(T, Arc<E>),
 }
 
 /// What the last success is worth to a caller.
@@ -68,7 +69,7 @@ where
         what: &str,
         earlier: Earlier,
         begin: impl FnOnce() -> F,
-    ) -> Result<Outcome<T>, Arc<E>>
+    ) -> Result<Outcome<T, E>, Arc<E>>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
@@ -78,7 +79,11 @@ where
             Ok((found, _)) => self.take(found),
             Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, too_long(what, limit)).into())),
         };
-        found.map(Outcome::New).or_else(|error| last.map(Outcome::Earlier).ok_or(error))
+        match (found, last) {
+            (Ok(value), _) => Ok(Outcome::New(value)),
+            (Err(error), Some(last)) => Ok(Outcome::Earlier(last, error)),
+            (Err(error), None) => Err(error),
+        }
     }
 
     /// Waits for as long as it takes, and leaves the outcome to the next [`get`](Self::get). Returns whether it is a success.

@@ -65,7 +65,7 @@ impl Names {
     /// Returns whether `url` stands for the address `at`, or did when it could last be resolved.
     pub(super) async fn leads_to(&self, url: &str, at: SocketAddr) -> bool {
         let Ok(url) = url.parse() else { return false };
-        matches!(self.resolve(&url, Earlier::Usable).await, Ok(Outcome::New(found) | Outcome::Earlier(found)) if found.contains(&at))
+        matches!(self.resolve(&url, Earlier::Usable).await, Ok(Outcome::New(found) | Outcome::Earlier(found, _)) if found.contains(&at))
     }
 
     fn addresses(&self, host: &str, port: u16) -> Addresses {

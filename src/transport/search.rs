@@ -218,7 +218,7 @@ impl<'a> Search<'a> {
     fn add(&mut self, (endpoint, source, found): Resolved) {
         let (found, source) = match found {
             Ok(Outcome::New(found)) => (found, source),
-            Ok(Outcome::Earlier(found)) => (found, Source::Told),
+            Ok(Outcome::Earlier(found, _)) => (found, Source::Told),
             Err(error) => return self.errors.push(unreachable(error)),
         };
         let can_be_at = |at: &SocketAddr| self.told.as_ref().is_some_and(|told| told.can_be_at(at.ip()));

@@ -7,7 +7,7 @@ use etcd_client::{BalancedChannelBuilder, Channel, Client, ConnectOptions, Error
 use futures_util::FutureExt;
 use http::{Response, Uri};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 use tonic::body::Body;
 use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
@@ -75,15 +75,23 @@ impl Settings {
         let read = async || spawn_blocking(read).await.unwrap_or_else(|error| Err(io::Error::other(error).into()));
         match self.valid.get("reading the connect options", Earlier::Usable, read).await? {
             Outcome::New(valid) => Ok(valid),
-            Outcome::Earlier(valid) => {
+            Outcome::Earlier(valid, error) if is_shutdown(&error) => Ok(valid),
+            Outcome::Earlier(valid, error) => {
                 tracing::warn!(
                     target: "tenure::reach::settings",
+                    error = %invalid("endpoints", &self.endpoints.join(", "), &error),
                     "the connect options cannot be read or are not valid: the last valid ones are used"
                 );
                 Ok(valid)
             }
         }
     }
+}
+
+/// Returns whether the options were not read because the runtime shuts down.
+fn is_shutdown(error: &Error) -> bool {
+    let Error::IoError(error) = error else { return false };
+    error.get_ref().and_then(|cause| cause.downcast_ref()).is_some_and(JoinError::is_cancelled)
 }
 
 /// Gives etcd-client a channel of ours, and takes its changes of the endpoints.

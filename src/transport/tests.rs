@@ -197,14 +197,17 @@ async fn a_look_up_that_ends_late_serves_the_next_search() {
             .boxed()
     }));
     let endpoint = "http://etcd.example:2379".parse().unwrap();
-    let resolve = async || names.resolve(&endpoint, Earlier::Usable).await.unwrap();
-    assert_eq!(resolve().await, Outcome::New(found.clone()));
-    assert_eq!(resolve().await, Outcome::Earlier(found.clone()));
+    let resolve = async || match names.resolve(&endpoint, Earlier::Usable).await.unwrap() {
+        Outcome::New(addresses) => ("new", addresses),
+        Outcome::Earlier(addresses, _) => ("earlier", addresses),
+    };
+    assert_eq!(resolve().await, ("new", found.clone()));
+    assert_eq!(resolve().await, ("earlier", found.clone()));
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(resolve().await, Outcome::New(found.clone()));
-    assert_eq!(resolve().await, Outcome::Earlier(found.clone()));
+    assert_eq!(resolve().await, ("new", found.clone()));
+    assert_eq!(resolve().await, ("earlier", found.clone()));
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(resolve().await, Outcome::Earlier(found), "an old answer says nothing about now");
+    assert_eq!(resolve().await, ("earlier", found), "an old answer says nothing about now");
 }
 
 #[tokio::test]

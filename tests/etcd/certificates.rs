@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use super::secure::{Authority, Secure};
+use crate::common::log::Log;
 use crate::common::{TestResult, get, soon, until};
 use tenure::etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
 use tenure::{Guard, SessionBuilder};
@@ -83,6 +84,8 @@ async fn a_replaced_certificate_is_used_for_the_next_connection() -> TestResult 
 /// Whoever replaces both files does it one after the other.
 #[tokio::test]
 async fn a_certificate_without_its_key_is_not_used() -> TestResult {
+    let log = Log::default();
+    let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
     let mut etcd = Secure::start("127.0.0.1", TRUST[0], |_| ()).await?;
     let (endpoint, dir) = (format!("https://{}", etcd.address), etcd.dir.path().to_owned());
     let files = dir.clone();
@@ -95,5 +98,7 @@ async fn a_certificate_without_its_key_is_not_used() -> TestResult {
     .await?;
     soon("a lock", session.mutex("a").lock()).await?.unlock().await?;
     session.close().await?;
+    let log = String::from_utf8(log.0.lock().unwrap().clone())?;
+    assert!(log.lines().any(|line| line.contains("the last valid ones are used") && line.contains("key")), "{log}");
     Ok(())
 }
