@@ -59,6 +59,7 @@ fn remark(keys: &[Vec<u8>]) -> String {
             "{asked}: check that the role has `readwrite` on the prefix \"{namespace}\", and that etcd knows the user. \
              Without a password, the user is the common name of the certificate"
         ),
+        _ if distinct.len() > 1 => format!("{asked}: the role lacks a permission for at least one of them"),
         _ => asked,
     }
 }

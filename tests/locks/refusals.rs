@@ -236,6 +236,7 @@ async fn a_name_without_permission_is_an_error_at_once() -> TestResult {
             soon("an answer", observed).await.unwrap_err(),
             soon("an answer", session.register("theirs/name/key", "")).await.unwrap_err(),
         ];
+        assert!(errors[0].to_string().ends_with("for at least one of them"), "{}", errors[0]);
         for error in errors {
             assert!(
                 error.to_string().contains("\"theirs/name/") && !error.to_string().contains("namespace"),
