@@ -2,7 +2,7 @@
 //!
 //! 1. Clones of [`Transport`] share one connection, the *link*. A request takes the link unless some kind of request is
 //!    [overdue](unanswered) there, and otherwise waits for the next one. All requests share the search for it. If the member
-//!    still serves reads, only the overdue kinds wait. Renewals do not wait while it is only silent.
+//!    still serves reads, only the overdue kinds wait. A session's renewals do not wait while it is only silent.
 //! 2. Each search reads the connect options and resolves the names again, so that replaced certificates and moved members
 //!    are found.
 //! 3. If a member fails, the watches on its link [break](exchange), so that they move, too. Other requests stay there.
@@ -85,7 +85,7 @@ struct Current {
     endpoints: Arc<[String]>,
     outcome: SearchOutcome,
     /// The link that was in use before, until the search ends.
-    old: Weak<Link>,
+    old: Weak<Found>,
 }
 
 type SearchOutcome = Shared<BoxFuture<'static, Result<Found, Failed>>>;
@@ -105,11 +105,11 @@ struct Failed {
     /// How many searches have failed, one after the other.
     failures: u32,
     /// The link that was in use last. Its streams go on until another member serves.
-    old: Option<Arc<Link>>,
+    old: Option<Arc<Found>>,
 }
 
 impl Failed {
-    fn new(status: Status, failures: u32, old: Option<Arc<Link>>) -> Self {
+    fn new(status: Status, failures: u32, old: Option<Arc<Found>>) -> Self {
         let pause = Duration::from_millis(30) * (1 << failures.min(DOUBLINGS));
         let again = Instant::now() + pause.mul_f64(fastrand::f64());
         Self { status: unsent(status), again, failures: failures + 1, old }
@@ -158,8 +158,12 @@ impl Transport {
     async fn link_for(&self, kind: RequestKind) -> Result<Link, Status> {
         let Current { outcome, old, .. } = self.newest_search();
         let meanwhile = async {
-            let old = Link::clone(&*old.upgrade()?);
-            old.health.until_fit_for(kind).await;
+            let old = old.upgrade()?.link.clone();
+            tokio::select! {
+                () = old.health.until_fit_for(kind) => {}
+                // A session has no time to wait for the search. It opens its stream again if another member wins.
+                () = old.health.until_only_silent(), if first_reply::is_awaited() => {}
+            }
             Some(old)
         };
         tokio::select! {
@@ -180,7 +184,7 @@ impl Transport {
                 None => return last.clone(),
                 Some(Ok(found)) if found.link.health.is_fit() => return last.clone(),
                 Some(Err(failed)) if Instant::now() < failed.again => return last.clone(),
-                Some(Ok(found)) => old = Some(Arc::new(found.link)),
+                Some(Ok(found)) => old = Some(Arc::new(found)),
                 Some(Err(failed)) => {
                     failures = failed.failures;
                     old = failed.old;
@@ -193,11 +197,11 @@ impl Transport {
     }
 
     /// Searches in a task of its own, because a caller with a short limit gives up before the search ends.
-    fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Link>>, failures: u32) -> SearchOutcome {
+    fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Found>>, failures: u32) -> SearchOutcome {
         let route = self.0.route.clone();
         let transport = Arc::downgrade(&self.0);
         let search = self.0.runtime.spawn(async move {
-            let found = route.find(&endpoints, old.as_deref()).await;
+            let found = route.find(&endpoints, old.as_ref().map(|old| &old.link)).await;
             let link = found.map_err(|status| Failed::new(status, failures, old))?;
             let tended = link.clone();
             let tending = tokio::spawn(async move {
@@ -212,14 +216,14 @@ impl Transport {
         async move { search.await.unwrap_or_else(ended) }.boxed().shared()
     }
 
-    /// Begins the next search as soon as something is overdue on `link`. No request may come to do that: a stream only waits.
+    /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A search that
+    /// succeeds ends this task.
     async fn supervise(transport: Weak<SharedTransport>, link: &Link) {
-        loop {
+        while !link.health.is_over() {
             link.health.until_overdue().await;
             if let Some(transport) = transport.upgrade() {
                 Self(transport).newest_search();
             }
-            // The next search ends this task. None has begun if the one that found `link` was just about to end.
             sleep(SILENCE).await;
         }
     }

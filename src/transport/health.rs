@@ -102,6 +102,11 @@ impl LinkHealth {
         self.until(|| !self.is_over() && self.unanswered().admits(kind, Instant::now())).await;
     }
 
+    /// Completes when the connection may only be slow: something is overdue, and nothing of that was refused.
+    pub(super) async fn until_only_silent(&self) {
+        self.until(|| !self.is_over() && self.unanswered().silent_since(Instant::now()).is_some()).await;
+    }
+
     async fn until(&self, holds: impl Fn() -> bool) {
         loop {
             let answered = self.answered.notified();

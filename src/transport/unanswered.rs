@@ -128,12 +128,8 @@ impl Unanswered {
     }
 
     /// Returns whether a request of `kind` may go to the member: nothing is overdue, or only other kinds are and the member has
-    /// served a read since. A renewal also goes to a member that may only be slow: it has no time to wait for the search, and
-    /// breaks if another member wins.
+    /// served a read since.
     pub(super) fn admits(&self, kind: RequestKind, now: Instant) -> bool {
-        if kind == RequestKind::Renewal && self.silent_since(now).is_some() {
-            return true;
-        }
         let read = self.answers.get(&RequestKind::Read).copied();
         let is_apart = |other: RequestKind, due| other != kind && other != RequestKind::Read && Some(due) <= read;
         self.waits.iter().all(|(other, wait)| now < wait.due || is_apart(*other, wait.due))

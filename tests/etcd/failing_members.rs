@@ -6,8 +6,9 @@ use std::time::Duration;
 use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
-use crate::common::{LONG, TestResult, World, soon, until};
+use crate::common::{Detour, LONG, TestResult, World, soon, until};
 use futures_util::future::{join_all, try_join_all};
+use tenure::etcd_client::{Client, ConnectOptions, WatchStream};
 use tenure::testing::Etcd;
 use tenure::{Observation, Session, SessionBuilder, Viewer};
 use tokio::time::timeout;
@@ -186,5 +187,45 @@ async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {
     way.link.set(Mode::LateAnswers(Duration::from_secs(3)));
     let news = timeout(Duration::from_secs(9), watch.message()).await;
     assert!(news.is_err(), "{news:?}");
+    Ok(())
+}
+
+/// Returns a client without pings or time limits whose way has frozen, with a write unanswered. The second way is cut.
+async fn frozen_client(world: &World) -> TestResult<(Client, WatchStream, [Detour; 2])> {
+    let ways = [world.detour()?, world.detour()?];
+    ways[1].link.set(Mode::Cut);
+    let endpoints = ways.each_ref().map(|way| &*way.endpoint);
+    let mut client = tenure::connect_client(endpoints, || Ok(ConnectOptions::new())).await?;
+    let mut watch = client.watch("key", None).await?;
+    watch.message().await?;
+    ways[0].link.set(Mode::Freeze);
+    let mut writer = client.clone();
+    tokio::spawn(async move { writer.put("other", "", None).await });
+    Ok((client, watch, ways))
+}
+
+#[tokio::test]
+async fn a_stream_moves_to_a_member_that_returns_after_a_search_has_failed() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let (client, mut watch, ways) = frozen_client(&world).await?;
+    let fails = async || matches!(timeout(LONG / 10, client.clone().get("key", None)).await, Ok(Err(_)));
+    until("a search begins", async || ways[0].connections() > 1 || ways[1].connections() > 1).await;
+    assert!(fails().await, "the search finds nobody");
+    ways[1].link.set(Mode::Pass);
+    let error = soon("the watch breaks", watch.message()).await.unwrap_err();
+    assert!(error.to_string().contains("another one takes over"), "{error}");
+    Ok(())
+}
+
+/// A session opens a stream again if it breaks. A program that renews a lease of its own may not.
+#[tokio::test]
+async fn a_renewal_of_the_users_waits_for_the_next_member() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let lease = world.client().lease_grant(60, None).await?.id();
+    let (mut client, _watch, ways) = frozen_client(&world).await?;
+    let connections = ways[1].connections();
+    ways[1].link.set(Mode::LateAnswers(Duration::from_millis(300)));
+    until("a search begins", async || ways[1].connections() > connections).await;
+    soon("the renewal", client.lease_keep_alive(lease)).await?;
     Ok(())
 }
