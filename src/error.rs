@@ -121,8 +121,8 @@ impl fmt::Display for Error {
             Self::Lost(loss) => write!(f, "the hold is lost: {loss}"),
             Self::Closed => write!(f, "the session is closed"),
             Self::Unknown => f.write_str(
-                "the outcome is unknown: etcd did not confirm the request (no answer in time, a proxy's answer, or a full \
-                 database)",
+                "the outcome is unknown: etcd did not confirm the request (no answer in time, a broken connection, a \
+                 proxy's answer, or a full database)",
             ),
             Self::InvalidName { name, reason } => write!(f, "invalid name {name:?}: {reason}"),
             Self::InvalidOption { option, reason } => write!(f, "invalid option `{option}`: {reason}"),

@@ -9,6 +9,9 @@ use crate::name::RESERVED;
 /// How many keys an error names.
 const SHOWN: usize = 4;
 
+const KNOWN_USER: &str =
+    "Also check that etcd knows the user: without a password, that is the common name of the certificate";
+
 /// Adds the keys to `error`, if a permission was missing.
 pub(super) fn name_keys(error: Error, keys: impl FnOnce() -> Vec<Vec<u8>>) -> Error {
     match error {
@@ -53,12 +56,12 @@ fn remark(keys: &[Vec<u8>]) -> String {
     match namespaces.as_deref() {
         Some(["", ..]) => format!(
             "{asked}: Tenure keeps keys of its own there. Either grant the role `readwrite` on the prefix \
-             \"{RESERVED}\", or set a `namespace` that the role covers, which needs no administrator"
+             \"{RESERVED}\", or set a `namespace` that the role covers, which needs no administrator. \
+             {KNOWN_USER}"
         ),
-        Some([namespace, ..]) => format!(
-            "{asked}: check that the role has `readwrite` on the prefix \"{namespace}\", and that etcd knows the user. \
-             Without a password, the user is the common name of the certificate"
-        ),
+        Some([namespace, ..]) => {
+            format!("{asked}: check that the role has `readwrite` on the prefix \"{namespace}\". {KNOWN_USER}")
+        }
         _ if distinct.len() > 1 => format!("{asked}: the role lacks a permission for at least one of them"),
         _ => asked,
     }
