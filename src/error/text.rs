@@ -113,7 +113,10 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
 /// Returns what to try, if the words of the status need that.
 pub(super) fn hint(status: &Status) -> Option<&'static str> {
     let said = said(status);
-    let row = HINTS.iter().find(|(part, _)| said.contains(part) || status.message().contains(part));
+    // Each system has words of its own for the same kind of error.
+    let kind = status.source().map(innermost).and_then(|cause| cause.downcast_ref()).map(io::Error::kind);
+    let kind = kind.map(|kind| kind.to_string()).unwrap_or_default();
+    let row = HINTS.iter().find(|(part, _)| [&said, status.message(), &kind].iter().any(|text| text.contains(part)));
     row.map(|(_, hint)| *hint)
 }
 
@@ -133,11 +136,12 @@ pub(crate) fn explain_tls_options(error: &etcd_client::Error) -> String {
 
 /// The innermost cause: `tcp connect error` says less than `connection refused`.
 fn cause(outermost: Option<&(dyn std::error::Error + 'static)>) -> Option<String> {
-    let mut innermost = outermost?;
-    while let Some(next) = innermost.source() {
-        innermost = next;
-    }
+    let innermost = innermost(outermost?);
     Some(innermost.downcast_ref().map_or_else(|| innermost.to_string(), system_words))
+}
+
+fn innermost<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+    error.source().map_or(error, innermost)
 }
 
 /// Returns `too many open files` for `Too many open files (os error 24)`.
