@@ -59,6 +59,7 @@ use crate::error::unsent;
 use crate::sync::lock;
 
 pub(crate) use self::first_reply::with_first_reply;
+pub(crate) use self::last_good::TooLong;
 pub(crate) use self::proof::LeaseMark;
 pub(crate) use self::settings::{Options, invalid};
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::endpoints::Endpoints;
 use super::first_options;
+use super::patience::Patience;
 use super::requests::{Connected, SLOW_LOGIN};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, code, verdict};
@@ -70,7 +71,8 @@ pub fn connect_options() -> ConnectOptions {
 ///
 /// # Errors
 ///
-/// [`Error::InvalidOption`] if an endpoint is not a URI, or if `options` fails. If the options have a user, the client logs
+/// [`Error::InvalidOption`] if an endpoint is not a URI, or if `options` fails. [`Error::Etcd`] instead if that may
+/// pass: `options` times out, or the process is short of descriptors or memory. If the options have a user, the client logs
 /// in: [`Error::Etcd`] if etcd refuses, or cannot be reached within 2 s. Without a user, the first request connects.
 ///
 /// # Cancel safety
@@ -81,7 +83,7 @@ pub async fn connect_client(
     options: impl Fn() -> io::Result<ConnectOptions> + Send + Sync + 'static,
 ) -> Result<Client> {
     let target = Target { endpoints: endpoints.into_endpoints(), options: Options::Function(Arc::new(options)) };
-    Ok(target.connect("endpoints", None, Purpose::Client).await?.client)
+    Ok(target.connect("endpoints", Patience::begin(None), Purpose::Client).await?.client)
 }
 
 /// Whom to connect to, and how.
@@ -116,7 +118,7 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
-    pub(crate) async fn open(self, patience: Option<Duration>) -> Result<Connected> {
+    pub(crate) async fn open(self, patience: Patience) -> Result<Connected> {
         match self {
             Self::Client(client) => Ok((*client).into()),
             Self::Target(target) => target.connect("endpoints", patience, Purpose::Session).await,
@@ -126,12 +128,7 @@ impl Connection {
 
 impl Target {
     /// Connects. `option` is the name of the endpoints in errors.
-    pub(crate) async fn connect(
-        self,
-        option: &'static str,
-        patience: Option<Duration>,
-        purpose: Purpose,
-    ) -> Result<Connected> {
+    pub(crate) async fn connect(self, option: &'static str, patience: Patience, purpose: Purpose) -> Result<Connected> {
         address::check(&self.endpoints).map_err(|reason| Error::InvalidOption { option, reason })?;
         let names = self.endpoints.join(", ").into();
         let transport = Transport::new(self.endpoints.clone(), self.options);
@@ -156,20 +153,18 @@ pub(crate) async fn log_in(
     transport: Transport,
     names: Box<str>,
     option: &'static str,
-    patience: Option<Duration>,
+    patience: Patience,
     purpose: Purpose,
 ) -> Result<Connected> {
-    let asked = Instant::now();
     let options = purpose.adapt(first_options::read(&transport, option, &names, patience).await?);
     if purpose != Purpose::Client {
         look_up(&transport, &names, patience).await?;
     }
-    // A slow name server does not count against etcd's time limit, but it counts against `patience`.
-    let begun = if patience.is_some() { asked } else { Instant::now() };
+    let begun = patience.next_step();
     let mut delays = backoff::delays();
     let mut clients = FuturesUnordered::new();
-    let answer = patience.unwrap_or(CALL_LIMIT);
-    let opening = Opening::begin(&names, patience);
+    let answer = patience.limit.unwrap_or(CALL_LIMIT);
+    let opening = Opening::begin(&names, patience.limit);
     loop {
         clients.push(transport.client(options.clone()));
         let Ok(Some(connected)) = timeout(SLOW_LOGIN, clients.next()).await else {
@@ -186,7 +181,7 @@ pub(crate) async fn log_in(
             Err(error @ etcd_client::Error::GRpcStatus(_)) => error,
             Err(error) => return Err(invalid(option, &names, &error)),
         };
-        let limit = patience.unwrap_or(if clients.is_empty() { CONNECT_LIMIT } else { CALL_LIMIT });
+        let limit = patience.limit.unwrap_or(if clients.is_empty() { CONNECT_LIMIT } else { CALL_LIMIT });
         let delay = delays.next();
         let verdict = verdict(&error);
         let error = Error::from(error).at(&names);
@@ -199,11 +194,13 @@ pub(crate) async fn log_in(
 }
 
 /// Waits for the addresses of the endpoints. The search for a member reports a name that has none.
-async fn look_up(transport: &Transport, names: &str, patience: Option<Duration>) -> Result<()> {
+async fn look_up(transport: &Transport, names: &str, patience: Patience) -> Result<()> {
     let failed = |reason: &str| Error::told(code::UNAVAILABLE, reason).at(names);
-    let opening = Opening::begin(names, patience);
+    let opening = Opening::begin(names, patience.limit);
     opening.failed(&failed("the DNS look-up takes long"));
-    let limit = patience.map_or(LOOK_UP_LIMIT, |patience| patience.max(Duration::from_secs(1)));
+    // In whole seconds, since the error names the limit.
+    let spent = Duration::from_secs(patience.next_step().elapsed().as_secs());
+    let limit = patience.limit.map_or(LOOK_UP_LIMIT, |limit| limit.saturating_sub(spent).max(Duration::from_secs(1)));
     transport.look_up(limit).await.map_err(|reason| failed(&reason))
 }
 

@@ -2,43 +2,38 @@
 //! descriptors may soon have them again.
 
 use std::io;
-use std::time::Duration;
 
 use etcd_client::ConnectOptions;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
+use super::patience::Patience;
 use crate::backoff;
 use crate::error::{Error, Result, code, system_words};
 use crate::transport::warnings::Opening;
-use crate::transport::{Transport, invalid};
+use crate::transport::{TooLong, Transport, invalid};
 
-/// Even a short patience leaves this much time to read some files.
-const SHORTEST: Duration = Duration::from_secs(1);
-
-const STALLED: &str = "tokio's blocking pool is busy, or a file does not answer";
+const STALLED: &str = "tokio's blocking pool is busy, or a file or function does not answer";
 
 /// Tries until `patience` ends, or once. `names` are the endpoints, and `option` is their name in errors.
 pub(super) async fn read(
     transport: &Transport,
     option: &'static str,
     names: &str,
-    patience: Option<Duration>,
+    patience: Patience,
 ) -> Result<ConnectOptions> {
     let unread =
         |why: &str| Error::told(code::UNAVAILABLE, &format!("cannot read the connect options: {why}")).at(names);
-    let begun = Instant::now();
+    let begun = patience.next_step();
     let mut delays = backoff::delays();
-    let opening = Opening::begin(names, patience);
+    let opening = Opening::begin(names, patience.limit);
     opening.failed(&unread(STALLED));
     loop {
-        let left = patience.map_or(Duration::MAX, |patience| patience.saturating_sub(begun.elapsed()).max(SHORTEST));
-        let error = match timeout(left, transport.options()).await {
-            Ok(Ok(options)) => return Ok(options),
-            Ok(Err(error)) => unread(&shortage(&error).ok_or_else(|| invalid(option, names, &error))?),
-            Err(_) => unread(STALLED),
+        let error = match transport.options().await {
+            Ok(options) => return Ok(options),
+            Err(error) => unread(&shortage(&error).ok_or_else(|| invalid(option, names, &error))?),
         };
         let delay = delays.next();
-        if begun.elapsed() + delay >= patience.unwrap_or_default() {
+        if begun.elapsed() + delay >= patience.limit.unwrap_or_default() {
             return Err(error);
         }
         opening.failed(&error);
@@ -49,7 +44,7 @@ pub(super) async fn read(
 /// Says what the process is short of. Returns `None` for any other error.
 fn shortage(error: &etcd_client::Error) -> Option<String> {
     let etcd_client::Error::IoError(error) = error else { return None };
-    let is_stalled = error.kind() == io::ErrorKind::TimedOut;
+    let is_stalled = error.get_ref().is_some_and(|cause| cause.is::<TooLong>());
     is_shortage(error).then(|| if is_stalled { STALLED.to_owned() } else { system_words(error) })
 }
 

@@ -22,6 +22,7 @@ use super::renewal::thread::Isolation;
 use super::{direct, driver, health, renewal, watch};
 use crate::client::connect::{CALL_LIMIT, Connection, Target, connect_options};
 use crate::client::endpoints::Endpoints;
+use crate::client::patience::Patience;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::transport::Options;
@@ -266,7 +267,10 @@ impl SessionBuilder {
     ///
     /// Use it if your service can start before etcd does. By default, `open` gives up after 2 s if nobody listens at
     /// the endpoints, and after 5 s if nobody answers there. It tries at least once. If etcd refuses, `open` fails at
-    /// once. While it waits, it logs one warning with the endpoints and the reason.
+    /// once. While it waits, it logs a warning with the endpoints and the reason.
+    ///
+    /// The time is for all steps together: the connect options, the look-up of names, the login, and the lease. `open` can take
+    /// longer if a step succeeds late, since the next one gets up to 2 s. A read of the options always gets 5 s.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
@@ -365,7 +369,8 @@ impl SessionBuilder {
             Some(path) => Some(LeaseDir::open(path, &identity, self.ttl).await?),
             None => None,
         };
-        let connected = self.connection.open(self.patience).await?;
+        let patience = Patience::begin(self.patience);
+        let connected = self.connection.open(patience).await?;
         let call_limit = (self.ttl / 2).clamp(Duration::from_secs(1), CALL_LIMIT);
         let requests = Requests::new(connected, call_limit);
         let direct = match &self.direct {
@@ -397,10 +402,10 @@ impl SessionBuilder {
             tokio::spawn(core.closing.clone().run_until_cancelled_owned(dir.reap(core.requests.clone())));
         }
         match self.isolation {
-            Some(isolation) => isolation.begin(&core, self.patience).await?,
+            Some(isolation) => isolation.begin(&core, patience).await?,
             None => {
                 let renewer = Renewer { core: core.clone(), requests: core.requests.clone() };
-                let lease = renewer.first_grant(self.patience).await?;
+                let lease = renewer.first_grant(patience).await?;
                 core.begin(&lease);
                 tokio::spawn(async move { renewal::run(&renewer, lease).await });
             }

@@ -77,7 +77,7 @@ where
         let limit = if last.is_some() { WITH_EARLIER } else { WITHOUT };
         let found = match timeout(limit, self.attempt(begin)).await {
             Ok((found, _)) => self.take(found),
-            Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, too_long(what, limit)).into())),
+            Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, TooLong(what.to_owned(), limit)).into())),
         };
         match (found, last) {
             (Ok(value), _) => Ok(Outcome::New(value)),
@@ -124,6 +124,7 @@ where
     }
 }
 
-pub(super) fn too_long(what: &str, limit: Duration) -> String {
-    format!("{what} takes longer than {limit:?}")
-}
+/// What has not ended within its time limit, and that limit.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} takes longer than {1:?}")]
+pub(crate) struct TooLong(pub(super) String, pub(super) Duration);

@@ -14,7 +14,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
-use super::last_good::{Earlier, LastGood, Outcome, too_long};
+use super::last_good::{Earlier, LastGood, Outcome, TooLong};
 use crate::sync::lock;
 
 /// Returns all addresses of a host, with the given port.
@@ -59,7 +59,7 @@ impl Names {
             return Ok(());
         }
         let hosts: Vec<_> = hosts.into_iter().map(|(host, _)| host).collect();
-        Err(too_long(&look_up_of(&hosts.join(", ")), limit))
+        Err(TooLong(look_up_of(&hosts.join(", ")), limit).to_string())
     }
 
     /// Returns whether `url` stands for the address `at`, or did when it could last be resolved.

@@ -18,6 +18,7 @@ use super::names::{Lookup, Names};
 use super::route::Route;
 use super::{LeaseMark, Options, Transport};
 use crate::client::connect::{Purpose, log_in};
+use crate::client::patience::Patience;
 use crate::client::requests::Connected;
 use crate::clock::Moment;
 use crate::testing::Etcd;
@@ -161,7 +162,7 @@ fn name_server(etcd: &Etcd, delay: &watch::Sender<Option<Duration>>) -> Lookup {
 }
 
 async fn open(transport: Transport, patience: Option<Duration>) -> crate::Result<Connected> {
-    log_in(transport, "etcd.example".into(), "endpoints", patience, Purpose::Session).await
+    log_in(transport, "etcd.example".into(), "endpoints", Patience::begin(patience), Purpose::Session).await
 }
 
 fn transport(lookup: Lookup) -> Transport {

@@ -3,8 +3,9 @@
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::common::proxy::listen;
 use crate::common::{LONG, TestResult, World, on_etcd, soon};
 use tenure::etcd_client::{self, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
@@ -132,4 +133,52 @@ fn a_patient_session_outlasts_a_busy_blocking_pool() -> TestResult {
         busy.await?.expect_err("nothing is sent");
         Ok(soon("a session", patient).await??.close().await?)
     }))
+}
+
+/// Returns a builder whose connect options take `time`, as if they came from a vault.
+fn with_slow_options(endpoints: Vec<String>, time: Duration) -> SessionBuilder {
+    let calls = AtomicU32::new(0);
+    SessionBuilder::connect_with_fn(endpoints, move || {
+        if calls.fetch_add(1, Ordering::SeqCst) == 0 {
+            std::thread::sleep(time);
+        }
+        Ok(tenure::connect_options())
+    })
+}
+
+#[tokio::test]
+async fn a_short_patience_outlasts_slow_options() -> TestResult {
+    on_etcd(async |world: &World| {
+        let builder = with_slow_options(world.etcd.endpoints(), Duration::from_millis(2_200));
+        Ok(builder.patience(Duration::from_secs(2)).open().await?.close().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn patience_is_for_all_steps_of_opening_together() -> TestResult {
+    const PATIENCE: Duration = Duration::from_secs(4);
+    const SLOW: Duration = Duration::from_millis(3_500);
+    let (_never_answers, address) = listen()?;
+    let begun = Instant::now();
+    let error = with_slow_options(vec![address.to_string()], SLOW).patience(PATIENCE).open().await.unwrap_err();
+    assert!(error.to_string().ends_with("no answer within 4s"), "{error}");
+    assert!(begun.elapsed() < SLOW + PATIENCE, "{:?}", begun.elapsed());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_time_out_in_the_users_function_keeps_its_words() {
+    let options = || Err(io::Error::new(io::ErrorKind::TimedOut, "the vault is silent"));
+    let error = SessionBuilder::connect_with_fn("127.0.0.1:1", options).open().await.unwrap_err();
+    assert!(error.is_transient() && error.to_string().ends_with("options: the vault is silent"), "{error}");
+}
+
+/// Windows says "forcibly closed by the remote host".
+#[test]
+fn a_hint_does_not_depend_on_the_words_of_the_system() {
+    let reset = io::Error::new(io::ErrorKind::ConnectionReset, "other words");
+    let status = Status::from_error(tonic::ConnectError(reset.into()).into());
+    let text = Error::from(etcd_client::Error::GRpcStatus(status)).to_string();
+    assert!(text.contains("try `https://`") && text.contains("other words"), "{text}");
 }

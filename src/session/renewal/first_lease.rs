@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::Renewer;
 use crate::backoff;
 use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
+use crate::client::patience::Patience;
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::session::lease::Lease;
 use crate::transport::warnings::Opening;
@@ -20,8 +21,9 @@ static PERMITS: Semaphore = Semaphore::const_new(OPENING);
 
 impl Renewer {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
-    pub(crate) async fn first_grant(&self, patience: Option<Duration>) -> Result<Arc<Lease>> {
-        let asked = Instant::now();
+    pub(crate) async fn first_grant(&self, patience: Patience) -> Result<Arc<Lease>> {
+        let asked = patience.next_step();
+        let patience = patience.limit;
         let opening = Opening::begin(&self.requests.endpoints, patience);
         let mut begun = None;
         let mut earlier = None;

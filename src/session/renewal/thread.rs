@@ -7,13 +7,13 @@
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use super::Renewer;
 use crate::client::connect::{Purpose, Target, log_in};
+use crate::client::patience::Patience;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::session::core::Core;
@@ -34,7 +34,7 @@ pub(crate) enum Isolation {
 
 impl Isolation {
     /// Starts the thread, and returns when the session has a lease.
-    pub(crate) async fn begin(self, core: &Arc<Core>, patience: Option<Duration>) -> Result<()> {
+    pub(crate) async fn begin(self, core: &Arc<Core>, patience: Patience) -> Result<()> {
         let (opened, opening) = oneshot::channel();
         let keeping = core.clone();
         let thread = thread::Builder::new().name(THREAD.to_owned()).spawn(move || self.keep(keeping, opened, patience));
@@ -52,7 +52,7 @@ impl Isolation {
         same_cluster(core).await
     }
 
-    fn keep(self, core: Arc<Core>, opened: oneshot::Sender<Result<()>>, patience: Option<Duration>) {
+    fn keep(self, core: Arc<Core>, opened: oneshot::Sender<Result<()>>, patience: Patience) {
         let runtime = match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
@@ -83,7 +83,7 @@ impl Isolation {
         drop(renewer);
     }
 
-    async fn open(self, core: Arc<Core>, patience: Option<Duration>) -> Result<(Renewer, Arc<Lease>)> {
+    async fn open(self, core: Arc<Core>, patience: Patience) -> Result<(Renewer, Arc<Lease>)> {
         let connected = match (self, &core.requests.transport) {
             (Self::To(target), _) => target.connect(OPTION, patience, Purpose::Renewals).await?,
             (Self::Beside, Some(transport)) => {

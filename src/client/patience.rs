@@ -1,0 +1,27 @@
+//! How long opening a session may take. Its steps share the time: the connect options, the look-up, the login, and the lease.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::connect::CONNECT_LIMIT;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Patience {
+    /// Without it, each step has a short limit of its own.
+    pub(crate) limit: Option<Duration>,
+    since: Instant,
+}
+
+impl Patience {
+    pub(crate) fn begin(limit: Option<Duration>) -> Self {
+        Self { limit, since: Instant::now() }
+    }
+
+    /// Returns the instant from which the limit counts for a step that begins now. After a step that has succeeded late, there
+    /// is still time to connect.
+    pub(crate) fn next_step(self) -> Instant {
+        let most_spent = self.limit.unwrap_or_default().saturating_sub(CONNECT_LIMIT);
+        Instant::now() - self.since.elapsed().min(most_spent)
+    }
+}
