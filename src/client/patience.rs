@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connect::CONNECT_LIMIT;
+/// What a step still gets after one that has succeeded late: enough to connect.
+const LEAST: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
@@ -18,10 +19,9 @@ impl Patience {
         Self { limit, since: Instant::now() }
     }
 
-    /// Returns the instant from which the limit counts for a step that begins now. After a step that has succeeded late, there
-    /// is still time to connect.
+    /// Returns the instant from which the limit counts for a step that begins now.
     pub(crate) fn next_step(self) -> Instant {
-        let most_spent = self.limit.unwrap_or_default().saturating_sub(CONNECT_LIMIT);
+        let most_spent = self.limit.unwrap_or_default().saturating_sub(LEAST);
         Instant::now() - self.since.elapsed().min(most_spent)
     }
 }
