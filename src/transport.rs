@@ -53,7 +53,7 @@ use self::login::TOKEN;
 use self::request_kind::RequestKind;
 use self::route::Route;
 use self::settings::OwnChannel;
-use self::unanswered::SILENCE;
+use self::unanswered::{LONGEST_PAUSE, SILENCE};
 
 use crate::error::unsent;
 use crate::sync::lock;
@@ -220,12 +220,14 @@ impl Transport {
     /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A search that
     /// succeeds ends this task.
     async fn supervise(transport: Weak<SharedTransport>, link: &Link) {
+        let mut pause = SILENCE;
         while !link.health.is_over() {
             link.health.until_overdue().await;
             if let Some(transport) = transport.upgrade() {
                 Self(transport).newest_search();
             }
-            sleep(SILENCE).await;
+            sleep(pause).await;
+            pause = LONGEST_PAUSE.min(2 * pause);
         }
     }
 

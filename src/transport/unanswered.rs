@@ -24,7 +24,7 @@ pub(super) const CALL: Duration = Duration::from_secs(5);
 const HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// The longest pause between two searches for a member that does better.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {

@@ -207,10 +207,10 @@ async fn frozen_client(world: &World) -> TestResult<(Client, WatchStream, [Detou
 #[tokio::test]
 async fn a_stream_moves_to_a_member_that_returns_after_a_search_has_failed() -> TestResult {
     let world = World::on(Etcd::start().await?).await?;
-    let (client, mut watch, ways) = frozen_client(&world).await?;
-    let fails = async || matches!(timeout(LONG / 10, client.clone().get("key", None)).await, Ok(Err(_)));
-    until("a search begins", async || ways[0].connections() > 1 || ways[1].connections() > 1).await;
-    assert!(fails().await, "the search finds nobody");
+    let (mut client, mut watch, ways) = frozen_client(&world).await?;
+    let connections = ways[1].connections();
+    until("a search begins", async || ways[1].connections() > connections).await;
+    soon("the search ends", client.get("key", None)).await.expect_err("it finds nobody");
     ways[1].link.set(Mode::Pass);
     let error = soon("the watch breaks", watch.message()).await.unwrap_err();
     assert!(error.to_string().contains("another one takes over"), "{error}");
