@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What a step still gets after one that has succeeded late: enough to connect.
-const LEAST: Duration = Duration::from_secs(2);
+/// What a step still gets after one that has succeeded late: as much as without patience.
+const LEAST: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {

@@ -270,7 +270,7 @@ impl SessionBuilder {
     /// once. While it waits, it logs a warning with the endpoints and the reason.
     ///
     /// The time is for all steps together: the connect options, the look-up of names, the login, and the lease. `open` can take
-    /// longer if a step succeeds late, since the next one gets up to 2 s. A read of the options always gets 5 s.
+    /// longer if a step succeeds late, since the next one still gets up to 5 s. A read of the options always gets 5 s.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self

@@ -149,20 +149,20 @@ fn with_slow_options(endpoints: Vec<String>, time: Duration) -> SessionBuilder {
 #[tokio::test]
 async fn a_short_patience_outlasts_slow_options() -> TestResult {
     on_etcd(async |world: &World| {
-        let builder = with_slow_options(world.etcd.endpoints(), Duration::from_millis(2_200));
-        Ok(builder.patience(Duration::from_secs(2)).open().await?.close().await?)
+        let builder = with_slow_options(world.etcd.endpoints(), Duration::from_millis(3_200));
+        Ok(builder.patience(Duration::from_secs(3)).open().await?.close().await?)
     })
     .await
 }
 
 #[tokio::test]
 async fn patience_is_for_all_steps_of_opening_together() -> TestResult {
-    const PATIENCE: Duration = Duration::from_secs(4);
-    const SLOW: Duration = Duration::from_millis(3_500);
+    const PATIENCE: Duration = Duration::from_secs(8);
+    const SLOW: Duration = Duration::from_secs(3);
     let (_never_answers, address) = listen()?;
     let begun = Instant::now();
     let error = with_slow_options(vec![address.to_string()], SLOW).patience(PATIENCE).open().await.unwrap_err();
-    assert!(error.to_string().ends_with("no answer within 4s"), "{error}");
+    assert!(error.to_string().ends_with("no answer within 8s"), "{error}");
     assert!(begun.elapsed() < SLOW + PATIENCE, "{:?}", begun.elapsed());
     Ok(())
 }
