@@ -1,0 +1,31 @@
+//! What the simulation in `tests/simulation` needs of the crate. This is no part of the interface.
+
+use futures_util::future::{BoxFuture, FutureExt as _};
+use http::{Request, Response};
+use tonic::body::Body;
+
+use super::network::FakeLine;
+use super::{FakeEtcd, service};
+use crate::transport::pipes::{DIALLER, Dialler};
+
+impl FakeEtcd {
+    /// Lets `dial` make all connections of the process.
+    #[doc(hidden)]
+    pub fn dial_with(dial: Dialler) {
+        DIALLER.get_or_init(|| dial);
+    }
+
+    /// Answers a gRPC request.
+    #[doc(hidden)]
+    pub fn serve(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        self.server.start_clock();
+        let line = FakeLine { id: 0, server: self.server.clone() };
+        async move { service::serve(&line, request).await }.boxed()
+    }
+
+    /// Gives every lease its full TTL again, as a new leader does.
+    #[doc(hidden)]
+    pub fn extend_leases(&self) {
+        self.server.with(|model, now| model.leases.extend(now));
+    }
+}

@@ -1,0 +1,358 @@
+//! The families of faults. Their bounds are the figures of the guide's pages on connecting and on leases.
+
+use crate::cluster::Fault::{self, *};
+use crate::cluster::{Kind, MEMBERS};
+use crate::plan::{Load, Plan, Route};
+use crate::simulate;
+use crate::world::Millis;
+
+const ALL: &[usize] = &[0, 1, 2];
+const FLEET: usize = 50;
+
+/// Longer than any time limit, and than two leases.
+const LASTING_FAULT: Millis = 25_000;
+
+/// The longest time without a leader or holder while etcd serves, after etcd or the network was away.
+const IDLE_AFTER_OUTAGE: Millis = 1_500;
+
+/// The same if a member is silent. A waiter notices that at its next renewal.
+const IDLE_BESIDE_SILENCE: Millis = 2_500;
+
+/// The same if the member still renews leases. A waiter notices that when its watch tests itself.
+const IDLE_BESIDE_SILENT_WATCH: Millis = 6_500;
+
+fn one() -> [usize; 1] {
+    [fastrand::usize(..MEMBERS)]
+}
+
+fn two() -> [usize; 2] {
+    let [first] = one();
+    [first, (first + 1) % MEMBERS]
+}
+
+/// Half of the runs reach the limit.
+fn up_to(limit: Millis) -> Millis {
+    fastrand::u64(limit / 2..limit * 3 / 2).min(limit)
+}
+
+fn sickness() -> Fault {
+    let set = fastrand::u8(1..16);
+    let kinds = [Kind::Read, Kind::Write, Kind::Watch, Kind::Renewal];
+    let kinds = kinds.into_iter().filter(|kind| set >> *kind as u8 & 1 == 1).collect();
+    Sick { kinds, refuses: fastrand::bool() }
+}
+
+/// Answers take up to half of the TTL.
+fn delay(spread: u64) -> Fault {
+    let most = fastrand::u64(200..5_500).min(4_950);
+    Latency { least: most / spread, most }
+}
+
+fn slowness() -> Fault {
+    let most = fastrand::u64(200..4_800);
+    Slow { least: most / fastrand::u64(1..10), most }
+}
+
+/// Returns any fault, and how long it lasts.
+fn any_fault(longest: Millis) -> (Millis, Fault) {
+    let plain = [Killed, Draining, Frozen, Isolated, Stalled, Loss(100), Loss(20), Reset, Forgotten];
+    let drawn = [sickness(), delay(50), slowness(), Cut(fastrand::usize(..3))];
+    let fault = fastrand::choice([&plain[..], &drawn].concat()).unwrap();
+    (if matches!(fault, Reset | Forgotten) { 1 } else { fastrand::u64(100..longest) }, fault)
+}
+
+/// etcd has a leader again after `lasts`.
+fn crash<'a>(plan: &'a mut Plan, members: &[usize], lasts: Millis) -> &'a mut Plan {
+    plan.fault(members, fastrand::u64(300..lasts), Killed).fault(ALL, lasts, SplitVote)
+}
+
+fn survives(plan: &mut Plan, idle: Millis) {
+    plan.ends_no_term().spares_the_user().at_most("idle_in_vain", idle);
+}
+
+/// The replicas have started when the faults begin.
+fn fleet(plan: &mut Plan) -> &mut Plan {
+    plan.replicas = FLEET;
+    plan.service.load = Load::Idle;
+    plan.deploys_after = None;
+    plan.at = 8_000;
+    plan.at_most("leases_lost", 0).at_most("failed_opens", 0)
+}
+
+#[test]
+fn calm() {
+    simulate(|plan| {
+        survives(plan.fault(&[], LASTING_FAULT, Reset), 500);
+        plan.at_most("dials", 4).at_most("logins", 4).at_most("copies", 0);
+    });
+}
+
+#[test]
+fn kill() {
+    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Killed), IDLE_AFTER_OUTAGE));
+}
+
+#[test]
+fn restart() {
+    simulate(|plan| survives(crash(plan, ALL, up_to(4_000)), IDLE_AFTER_OUTAGE));
+}
+
+#[test]
+fn quorum() {
+    simulate(|plan| survives(crash(plan, &two(), up_to(4_000)), IDLE_AFTER_OUTAGE));
+}
+
+#[test]
+fn blackout() {
+    simulate(|plan| {
+        plan.fault(ALL, up_to(4_000), Loss(100)).ends_no_term().at_most("idle_in_vain", IDLE_AFTER_OUTAGE);
+    });
+}
+
+#[test]
+fn rolling() {
+    simulate(|plan| {
+        let [first] = one();
+        for member in (first..first + MEMBERS).map(|member| member % MEMBERS) {
+            plan.fault(&[member], 7_500, Draining).later(7_000).fault(&[member], 3_000, Killed).later(7_000);
+        }
+        survives(plan, IDLE_AFTER_OUTAGE);
+    });
+}
+
+#[test]
+fn reset() {
+    simulate(|plan| {
+        for _ in 0..8 {
+            plan.fault(ALL, 1, Reset).later(fastrand::u64(..6_000));
+        }
+        survives(plan, IDLE_AFTER_OUTAGE);
+    });
+}
+
+#[test]
+fn freeze() {
+    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Frozen), IDLE_BESIDE_SILENCE));
+}
+
+#[test]
+fn power() {
+    simulate(|plan| {
+        let member = one();
+        plan.fault(&member, LASTING_FAULT, Frozen).fault(&member, LASTING_FAULT, Loss(100));
+        survives(plan, IDLE_BESIDE_SILENCE);
+    });
+}
+
+#[test]
+fn isolate() {
+    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Isolated), IDLE_BESIDE_SILENCE));
+}
+
+#[test]
+fn unreachable() {
+    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Loss(100)), IDLE_BESIDE_SILENCE));
+}
+
+#[test]
+fn forgotten() {
+    simulate(|plan| {
+        plan.fault(ALL, 1, Forgotten).ends_no_term().at_most("user_leases_lost", 0);
+        plan.at_most("idle_in_vain", IDLE_BESIDE_SILENCE);
+    });
+}
+
+#[test]
+fn stall() {
+    simulate(|plan| {
+        survives(plan.fault(&[fastrand::usize(1..MEMBERS)], LASTING_FAULT, Stalled), IDLE_BESIDE_SILENT_WATCH);
+    });
+}
+
+#[test]
+fn sick() {
+    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, sickness()), IDLE_BESIDE_SILENT_WATCH));
+}
+
+/// A member hangs or is slow for a moment, goes on, and then hangs for good.
+#[test]
+fn dying() {
+    simulate(|plan| {
+        let member = one();
+        let hiccup = fastrand::u64(500..3_000);
+        plan.fault(&member, hiccup, fastrand::choice([Frozen, slowness()]).unwrap());
+        plan.later(hiccup + fastrand::u64(100..4_000)).fault(&member, LASTING_FAULT, Frozen);
+        plan.ends_no_term().at_most("idle_in_vain", IDLE_BESIDE_SILENCE);
+    });
+}
+
+/// All members hang for a moment, and then one does for good.
+#[test]
+fn hiccup() {
+    simulate(|plan| {
+        let hiccup = up_to(2_800);
+        plan.fault(ALL, hiccup, Frozen).fault(ALL, hiccup, SplitVote);
+        plan.later(hiccup + fastrand::u64(300..1_500)).fault(&one(), LASTING_FAULT, Frozen).ends_no_term();
+    });
+}
+
+/// Any fault, on one member at a time.
+#[test]
+fn series() {
+    simulate(|plan| {
+        for _ in 0..6 {
+            let (lasts, fault) = any_fault(8_000);
+            plan.fault(&one(), lasts, fault).later(lasts + fastrand::u64(2_000..6_000));
+        }
+        plan.ends_no_term().at_most("idle_in_vain", IDLE_BESIDE_SILENT_WATCH);
+    });
+}
+
+#[test]
+fn loss() {
+    simulate(|plan| {
+        plan.fault(ALL, LASTING_FAULT, Loss(fastrand::u8(1..=10))).ends_no_term();
+    });
+}
+
+#[test]
+fn far() {
+    simulate(|plan| {
+        plan.fault(&one(), LASTING_FAULT, delay(1)).ends_no_term();
+    });
+}
+
+#[test]
+fn slow_member() {
+    simulate(|plan| {
+        plan.fault(&one(), LASTING_FAULT, slowness()).ends_no_term();
+    });
+}
+
+#[test]
+fn latency() {
+    simulate(|plan| {
+        plan.fault(ALL, LASTING_FAULT, delay(1)).costs_no_lease();
+    });
+}
+
+#[test]
+fn uneven() {
+    simulate(|plan| {
+        plan.fault(ALL, LASTING_FAULT, delay(50)).costs_no_lease();
+    });
+}
+
+#[test]
+fn slow() {
+    simulate(|plan| {
+        plan.fault(ALL, LASTING_FAULT, slowness()).ends_no_term();
+    });
+}
+
+#[test]
+fn overload() {
+    simulate(|plan| {
+        plan.fault(ALL, LASTING_FAULT, Overloaded(fastrand::u64(100..500))).ends_no_term().at_most("copies", 0);
+    });
+}
+
+/// An outage costs no lock if it is shorter than 8.1 s, less the time to connect again.
+#[test]
+fn outage() {
+    simulate(|plan| {
+        let lasts = up_to(7_300);
+        match fastrand::choice([Loss(100), Frozen, Killed]).unwrap() {
+            Killed => crash(plan, ALL, lasts),
+            fault => plan.fault(ALL, lasts, fault).fault(ALL, lasts, SplitVote),
+        };
+        plan.costs_no_lease();
+    });
+}
+
+/// An idle session sends about four requests a second.
+#[test]
+fn long_outage() {
+    simulate(|plan| {
+        plan.service.load = Load::Idle;
+        plan.deploys_after = None;
+        plan.fault(&two(), 60_000, Killed).at_most("requests", 3 * 60 * 5 + 150);
+    });
+}
+
+/// With a TTL of 4 s, an election of etcd costs no lock. With 6 s it ends no term.
+#[test]
+fn short_ttl() {
+    simulate(|plan| {
+        plan.service.ttl = fastrand::choice([4_000, 6_000]).unwrap();
+        plan.fault(&[0], LASTING_FAULT, fastrand::choice([Killed, Frozen]).unwrap()).costs_no_lease();
+        if plan.service.ttl == 6_000 {
+            plan.ends_no_term();
+        }
+    });
+}
+
+/// One replica reaches no member.
+#[test]
+fn cut() {
+    simulate(|plan| {
+        plan.fault(ALL, fastrand::u64(5_000..25_000), Cut(fastrand::usize(..3)));
+        plan.at_most("no_leader", 11_000).at_most("no_holder", 11_000);
+    });
+}
+
+#[test]
+fn download() {
+    simulate(|plan| {
+        plan.service.load = Load::Download;
+        plan.at = 0;
+        plan.fault(ALL, LASTING_FAULT, Narrow(fastrand::u64(50..500))).ends_no_term().spares_the_user();
+    });
+}
+
+#[test]
+fn plain_client() {
+    simulate(|plan| {
+        plan.service.route = Route::PlainClient;
+        plan.fault(&one(), LASTING_FAULT, fastrand::choice([Killed, Frozen]).unwrap());
+    });
+}
+
+#[test]
+fn chaos() {
+    simulate(|plan| {
+        for _ in 0..fastrand::u8(2..10) {
+            let members = fastrand::choice([&one()[..], &one(), &two(), ALL]).unwrap().to_vec();
+            let (lasts, fault) = any_fault(25_000);
+            plan.fault(&members, lasts, fault).later(fastrand::u64(..10_000));
+        }
+        plan.at_most("idle_in_vain", 23_000).at_most("dials", 5_000).at_most("requests", 10_000);
+    });
+}
+
+/// Each replica logs in once at its start, and once after the restart.
+#[test]
+fn fleet_logins() {
+    simulate(|plan| {
+        plan.service.has_password = true;
+        crash(fleet(plan), ALL, up_to(2_000)).at_most("logins", 2 * FLEET as u64);
+    });
+}
+
+/// The replicas ask for about as much as etcd can serve.
+#[test]
+fn fleet_overload() {
+    simulate(|plan| {
+        fleet(plan).fault(ALL, 20_000, Overloaded(fastrand::u64(15..60))).at_most("copies", 0);
+        plan.service.load = Load::Busy;
+    });
+}
+
+/// etcd's leader fails, and the fleet does not dial in a herd.
+#[test]
+fn fleet_election() {
+    simulate(|plan| {
+        fleet(plan).fault(ALL, 10_000, Overloaded(2)).fault(&[0], 10_000, fastrand::choice([Killed, Frozen]).unwrap());
+        plan.at_most("jeopardy", 0);
+    });
+}

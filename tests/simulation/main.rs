@@ -1,0 +1,126 @@
+//! Simulates the whole library, with tonic and h2, against three members of etcd, on tokio's paused clock.
+//!
+//! Each test is a [family](families) of faults, and a seed chooses the details. Each seed has a process of its own, so that no
+//! static carries anything over, in Tenure or in tokio. `--nocapture` shows the figures.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `TENURE_RUNS` | how many seeds each family gets: 2 |
+//! | `TENURE_SEED` | the first of them: 1 |
+//! | `TENURE_REPLAY` | runs this seed of one family. It is the same run only on the same code |
+//! | `TENURE_LOG` | the level of the log in a replay. `trace` shows each request |
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+
+mod cluster;
+mod families;
+mod grpc;
+mod member;
+mod net;
+mod plan;
+mod replica;
+mod run;
+mod system;
+mod world;
+
+use std::collections::BTreeMap;
+use std::hash::Hasher as _;
+use std::process::{Command, Output};
+use std::sync::LazyLock;
+use std::{env, fmt, panic, thread};
+
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::{filter::Targets, prelude::*};
+
+use crate::plan::Plan;
+use crate::world::{WORLD, figures, now};
+
+fn setting(variable: &str) -> Option<u64> {
+    env::var(variable).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{variable} is no number")))
+}
+
+/// Runs the family of the present test. `draw` adds its faults and bounds to a plan.
+fn simulate(draw: fn(&mut Plan)) {
+    match setting("TENURE_REPLAY") {
+        // A new thread has drawn no random numbers yet.
+        Some(seed) => thread::spawn(move || run_seed(draw, seed)).join().unwrap(),
+        None => run_family(thread::current().name().expect("the thread has the name of its test")),
+    }
+}
+
+/// Prints the plan and the figures, and fails if a bound is broken.
+fn run_seed(draw: fn(&mut Plan), seed: u64) {
+    system::seed(seed);
+    // Also for a panic in a task that nobody awaits.
+    panic::set_hook(Box::new(|panic| {
+        eprint!("{}", panic.to_string().replace('\n', " "));
+        std::process::exit(1);
+    }));
+    if let Ok(level) = env::var("TENURE_LOG") {
+        let time: fn(&mut Writer<'_>) -> fmt::Result = |out| write!(out, "{:6}", now());
+        let filter: Targets = format!("tenure={level},simulation={level}").parse().unwrap();
+        let lines = tracing_subscriber::fmt::layer().with_timer(time).with_target(false).with_ansi(false);
+        tracing_subscriber::registry().with(lines).with(filter).init();
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        // First, because a `FakeEtcd` seeds the random numbers, too.
+        LazyLock::force(&WORLD);
+        fastrand::seed(seed);
+        let mut plan = Plan::draw();
+        draw(&mut plan);
+        println!("{plan:?}");
+        run::run(&plan).await;
+        let figures = figures();
+        println!("hash: {:x}", WORLD.hash.lock().unwrap().finish());
+        println!("figures: {}", serde_json::to_string(&*figures).unwrap());
+        let broken = plan.bounds.iter().filter(|(name, most)| figures.get(*name) > Some(most));
+        let broken: Vec<_> = broken.map(|(name, most)| format!("{name} is {}, above {most}", figures[name])).collect();
+        assert!(broken.is_empty(), "{}", broken.join("; "));
+    });
+}
+
+/// Prints the mean and the largest value of each figure.
+fn run_family(test: &str) {
+    let first = setting("TENURE_SEED").unwrap_or(1);
+    let runs = setting("TENURE_RUNS").unwrap_or(2);
+    let mut values = BTreeMap::<String, Vec<(u64, u64)>>::new();
+    let mut failures = String::new();
+    for seed in first..first + runs {
+        let output = replay(test, seed);
+        let figures: BTreeMap<String, u64> =
+            serde_json::from_str(printed(&output, "figures: ").unwrap_or("{}")).unwrap();
+        for (name, value) in figures.into_iter().filter(|(_, value)| *value > 0) {
+            values.entry(name).or_default().push((value, seed));
+        }
+        if !output.status.success() {
+            let command = format!("cargo test --test simulation -- --exact {test} --nocapture");
+            let why = String::from_utf8_lossy(&output.stderr);
+            failures += &format!("{why}\n    TENURE_REPLAY={seed} TENURE_LOG=debug {command}\n");
+        }
+    }
+    for (name, values) in &values {
+        let mean = values.iter().map(|(value, _)| *value as f64).sum::<f64>() / runs as f64;
+        let (most, seed) = values.iter().max().unwrap();
+        println!("{test:26} {name:20} mean {mean:9.2}  most {most:6}  seed {seed}");
+    }
+    assert!(failures.is_empty(), "{failures}");
+    assert!(values.contains_key("requests"), "nothing has run");
+}
+
+fn replay(test: &str, seed: u64) -> Output {
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", test, "--include-ignored", "--nocapture"]).env("TENURE_REPLAY", seed.to_string());
+    command.output().unwrap()
+}
+
+fn printed<'a>(output: &'a Output, label: &str) -> Option<&'a str> {
+    str::from_utf8(&output.stdout).unwrap().lines().find_map(|line| line.strip_prefix(label))
+}
+
+#[test]
+fn a_seed_replays_byte_for_byte() {
+    let hash = |seed| printed(&replay("families::kill", seed), "hash: ").unwrap().to_owned();
+    let first = hash(1);
+    assert_eq!(hash(1), first);
+    assert_ne!(hash(2), first);
+}

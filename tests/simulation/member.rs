@@ -1,0 +1,313 @@
+//! A member of etcd: an HTTP/2 server that decides whether and when a request reaches the store.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::fmt;
+use std::future::pending;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::{HeaderMap, Request, Response};
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tenure::etcd_client::proto::*;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status, body::Body};
+
+use crate::cluster::{Cluster, Fault, Kind, MEMBERS};
+use crate::grpc::{Messages, change_header, decode, encode};
+use crate::net::address;
+use crate::world::{Millis, WORLD, count, look, now, sleep, sleep_some, until, within};
+
+/// etcd's own limit for a request.
+const REQUEST_TIMEOUT: Millis = 7_000;
+
+/// After this time, a caller may have given up, and the same request is no copy any more.
+const COPY_THRESHOLD: Millis = 2_500;
+
+const STALE_TOKEN: &str = "etcdserver: invalid auth token";
+
+/// A connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Line {
+    pub(crate) replica: usize,
+    pub(crate) member: usize,
+    pub(crate) id: u64,
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "r{} -> m{} #{}", self.replica, self.member, self.id)
+    }
+}
+
+/// Messages, and then the status.
+type Replies = UnboundedSender<Result<Bytes, Status>>;
+
+impl Line {
+    pub(crate) async fn serve(self, io: DuplexStream) {
+        self.load().await;
+        let mut server = http2::Builder::new(TokioExecutor::new());
+        server.auto_date_header(false).max_concurrent_streams(None).max_pending_accept_reset_streams(usize::MAX);
+        let mut serving = pin!(server.serve_connection(TokioIo::new(io), service_fn(|request| self.respond(request))));
+        tokio::select! {
+            _ = &mut serving => return,
+            () = until(|cluster| cluster.has(self.member, &Fault::Draining)) => serving.as_mut().graceful_shutdown(),
+        }
+        let _ = serving.await;
+    }
+
+    /// The headers leave with the first reply, as etcd's do.
+    async fn respond(self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        count("requests");
+        let (replies, mut rest) = unbounded_channel();
+        tokio::spawn(async move {
+            let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
+            tracing::trace!("{self} asks {method}");
+            let status = self.answer(&method, request, &replies).await.err().unwrap_or(Status::ok(""));
+            tracing::trace!("{self} ends {method} {}", status.message());
+            let _ = replies.send(Err(status));
+        });
+        let first = match rest.recv().await.unwrap() {
+            Ok(first) => first,
+            Err(status) => return Ok(status.into_http()),
+        };
+        let frames = stream::iter([Ok(first)]).chain(UnboundedReceiverStream::new(rest)).map(|reply| {
+            reply.map(Frame::data).or_else(|status| {
+                let mut trailers = HeaderMap::new();
+                status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+            })
+        });
+        let body = Body::new(StreamBody::new(frames));
+        Ok(Response::builder().header("content-type", "application/grpc").body(body).unwrap())
+    }
+
+    async fn answer(self, method: &str, request: Request<Incoming>, replies: &Replies) -> Result<(), Status> {
+        let needs_leader = request.headers().contains_key("hasleader");
+        let is_lost = |cluster: &Cluster| needs_leader && cluster.members[self.member].follows.is_none();
+        if look(is_lost) {
+            return Err(unavailable("no leader"));
+        }
+        let path = request.uri().path().to_owned();
+        let is_stale = self.has_stale_token(request.headers());
+        let mut messages = Messages::of(Body::new(request.into_body()));
+        if is_stale && method == "Watch" {
+            let cancel_reason = STALE_TOKEN.to_owned();
+            let header = Some(PbResponseHeader::default());
+            let refusal =
+                PbWatchResponse { header, created: true, canceled: true, cancel_reason, ..Default::default() };
+            self.reply(replies, &encode(&refusal));
+            replies.closed().await;
+        }
+        if is_stale {
+            return Err(Status::unauthenticated(STALE_TOKEN));
+        }
+        if !matches!(method, "Watch" | "LeaseKeepAlive") {
+            // It goes on if the client has given up.
+            let message = messages.next().await?;
+            self.reply(replies, &self.unary(method, &path, message).await?);
+            return Ok(());
+        }
+        let serving = async {
+            if method == "Watch" {
+                return self.watch(&path, messages, replies).await;
+            }
+            loop {
+                self.reply(replies, &self.call(Kind::Renewal, &path, messages.next().await?).await?);
+                tracing::trace!("{self} has renewed");
+            }
+        };
+        let leaderless = async {
+            until(is_lost).await;
+            while within(fastrand::u64(2_000..3_000), until(|cluster| !is_lost(cluster))).await.is_some() {
+                until(is_lost).await;
+            }
+        };
+        tokio::select! {
+            ended = serving => ended,
+            () = leaderless => Err(unavailable("no leader")),
+            () = replies.closed() => Ok(()),
+        }
+    }
+
+    fn reply(self, replies: &Replies, reply: &Bytes) {
+        let _ = replies.send(Ok(change_header(reply, |header| {
+            header.member_id = self.member as u64 + 1;
+            header.raft_term = look(|cluster| cluster.members[self.member].term) + 1;
+        })));
+    }
+
+    /// Counts a write or login that etcd is still working on as a copy. Equal reads can be those of two callers.
+    async fn unary(self, method: &str, path: &str, message: Bytes) -> Result<Bytes, Status> {
+        let kind = kind_of(method, &message);
+        let request = (self.replica, message.clone());
+        let earlier = WORLD.in_progress.lock().unwrap().insert(request.clone(), now());
+        let is_health_check = message.len() < 12;
+        if kind == Kind::Write && !is_health_check && earlier.is_some_and(|since| now() < since + COPY_THRESHOLD) {
+            tracing::warn!("{self} sends a copy of {method}");
+            count("copies");
+        }
+        let reply = match method {
+            "MemberList" => Ok(self.member_list()),
+            "Authenticate" => self.log_in().await,
+            _ => self.call(kind, path, message).await,
+        };
+        WORLD.in_progress.lock().unwrap().remove(&request);
+        reply
+    }
+
+    /// A token is the time of its login.
+    async fn log_in(self) -> Result<Bytes, Status> {
+        count("logins");
+        WORLD.passwords.work(fastrand::u64(60..100)).await;
+        self.admit(Kind::Write).await?;
+        Ok(encode(&PbAuthenticateResponse { header: Some(PbResponseHeader::default()), token: now().to_string() }))
+    }
+
+    /// A member knows no token from before its start.
+    fn has_stale_token(self, headers: &HeaderMap) -> bool {
+        let issued = headers.get("token").map(|token| token.to_str().unwrap().parse::<Millis>().unwrap());
+        issued.is_some_and(|issued| issued < look(|cluster| cluster.members[self.member].started))
+    }
+
+    async fn call(self, kind: Kind, path: &str, message: Bytes) -> Result<Bytes, Status> {
+        self.admit(kind).await?;
+        ask_store(path, Body::new(Full::new(message))).await?.next().await
+    }
+
+    async fn admit(self, kind: Kind) -> Result<(), Status> {
+        self.until_well(kind).await?;
+        let admitted = async { if kind == Kind::Renewal { self.reach_leader().await } else { self.agree(kind).await } };
+        within(REQUEST_TIMEOUT, admitted).await.ok_or_else(|| unavailable("request timed out"))?
+    }
+
+    /// Returns whether the member refuses `kind`, if it fails for it.
+    fn sickness(self, cluster: &Cluster, kind: Kind) -> Option<bool> {
+        cluster.find(self.member, |fault| match fault {
+            Fault::Sick { kinds, refuses } if kinds.contains(&kind) => Some(*refuses),
+            _ => None,
+        })
+    }
+
+    async fn until_well(self, kind: Kind) -> Result<(), Status> {
+        if look(|cluster| self.sickness(cluster, kind)) == Some(true) {
+            return Err(unavailable("request timed out"));
+        }
+        until(|cluster| self.sickness(cluster, kind).is_none()).await;
+        Ok(())
+    }
+
+    /// The way through Raft. What was sent to a leader that has failed is lost.
+    async fn agree(self, kind: Kind) -> Result<(), Status> {
+        let term = look(|cluster| cluster.term);
+        until(|cluster| cluster.applies(self.member)).await;
+        if term != look(|cluster| cluster.term) {
+            return if kind == Kind::Read { Err(unavailable("leader changed")) } else { pending().await };
+        }
+        self.load().await;
+        let slow = |fault: &Fault| if let Fault::Slow { least, most } = *fault { Some(least..=most) } else { None };
+        sleep_some(look(|cluster| cluster.find(self.member, slow)).unwrap_or(0..=3)).await;
+        Ok(())
+    }
+
+    /// Waits for its turn, if etcd is overloaded.
+    async fn load(self) {
+        let load = |fault: &Fault| if let Fault::Overloaded(each) = *fault { Some(each) } else { None };
+        if let Some(each) = look(|cluster| cluster.find(self.member, load)) {
+            WORLD.capacity.work(each).await;
+        }
+    }
+
+    /// A renewal goes to the leader over HTTP. If that one is silent, it waits there, also after an election.
+    async fn reach_leader(self) -> Result<(), Status> {
+        loop {
+            let Some(leader) = look(|cluster| cluster.members[self.member].follows) else {
+                sleep(1_000).await;
+                continue;
+            };
+            until(|cluster| {
+                cluster.has(leader, &Fault::Killed) || cluster.is_heard(leader) && cluster.is_heard(self.member)
+            })
+            .await;
+            if look(|cluster| cluster.leader == Some(leader)) {
+                return Ok(());
+            }
+            sleep(50).await;
+        }
+    }
+
+    /// A member that lags creates watches at its own revision, and has no events until it catches up.
+    async fn watch(self, path: &str, mut requests: Messages, replies: &Replies) -> Result<(), Status> {
+        let lag = |cluster: &Cluster| cluster.members[self.member].lags_at;
+        self.until_well(Kind::Watch).await?;
+        let first = requests.next().await?;
+        let rest = stream::unfold(requests, |mut requests| async { Some((requests.next().await.ok()?, requests)) });
+        let member = self.member;
+        let requests = stream::iter([first]).chain(rest).map(move |message| {
+            let mut request: PbWatchRequest = decode(&message);
+            if let Some(PbWatchRequestUnion::CreateRequest(create)) = &mut request.request_union
+                && let (0, Some(applied)) = (create.start_revision, look(|cluster| cluster.members[member].lags_at))
+            {
+                create.start_revision = applied + 1;
+            }
+            Ok::<_, Status>(Frame::data(encode(&request)))
+        });
+        let mut responses = ask_store(path, Body::new(StreamBody::new(requests))).await?;
+        let mut held = VecDeque::new();
+        loop {
+            let mut response: PbWatchResponse = tokio::select! {
+                biased;
+                () = until(|cluster| lag(cluster).is_none()), if !held.is_empty() => held.pop_front().unwrap(),
+                message = responses.next() => decode(&message?),
+            };
+            if let Some(applied) = look(lag) {
+                if !response.events.is_empty() {
+                    held.push_back(response);
+                    continue;
+                }
+                let header = response.header.as_mut().unwrap();
+                header.revision = header.revision.min(applied);
+            }
+            self.until_well(Kind::Watch).await?;
+            self.reply(replies, &encode(&response));
+        }
+    }
+
+    fn member_list(self) -> Bytes {
+        let member = |member: usize| {
+            let client_ur_ls = vec![format!("http://{}", address(self.replica, member))];
+            PbMember { id: member as u64 + 1, client_ur_ls, ..Default::default() }
+        };
+        let header = PbResponseHeader { cluster_id: 1, ..Default::default() };
+        encode(&PbMemberListResponse { header: Some(header), members: (0..MEMBERS).map(member).collect() })
+    }
+}
+
+fn kind_of(method: &str, message: &Bytes) -> Kind {
+    let only_reads = |txn: PbTxnRequest| {
+        txn.success.iter().chain(&txn.failure).all(|op| matches!(op.request, Some(PbTxnOpRequest::RequestRange(_))))
+    };
+    match method {
+        "Range" => Kind::Read,
+        "Txn" if only_reads(decode(message)) => Kind::Read,
+        "LeaseTimeToLive" => Kind::Renewal,
+        _ => Kind::Write,
+    }
+}
+
+fn unavailable(why: &str) -> Status {
+    Status::unavailable(format!("etcdserver: {why}"))
+}
+
+async fn ask_store(path: &str, body: Body) -> Result<Messages, Status> {
+    let response = WORLD.etcd.serve(Request::post(path).body(body).unwrap()).await;
+    match Status::from_header_map(response.headers()) {
+        Some(status) if status.code() != Code::Ok => Err(status),
+        _ => Ok(Messages::of(response.into_body())),
+    }
+}

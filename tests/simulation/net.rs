@@ -1,0 +1,107 @@
+//! TCP, as far as a client can tell: bytes arrive in order, and lost ones are sent again after pauses that double.
+
+use std::future::pending;
+use std::hash::Hash;
+use std::io;
+use std::net::SocketAddr;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
+use tokio::sync::mpsc::unbounded_channel;
+
+use crate::cluster::{Fault, MEMBERS};
+use crate::member::Line;
+use crate::world::{Millis, WORLD, count, figures, look, now, peak, sleep, sleep_until, until};
+
+/// In the place of a member: an address that leads each connection to any member that listens.
+pub(crate) const BALANCER: usize = 99;
+
+/// The port tells who dials. The runtime has no driver for sockets, so nothing can leave the process.
+pub(crate) fn address(replica: usize, member: usize) -> SocketAddr {
+    ([127, 0, 1, member as u8], 2_000 + replica as u16).into()
+}
+
+pub(crate) fn dial(at: SocketAddr) -> BoxFuture<'static, io::Result<DuplexStream>> {
+    let replica = usize::from(at.port() - 2_000);
+    let listening: Vec<_> = (0..MEMBERS).filter(|member| listens(*member)).collect();
+    let named = (0..MEMBERS).find(|member| address(replica, *member) == at);
+    let member = named.or_else(|| fastrand::choice(listening)).unwrap_or(0);
+    connect(Line { replica, member, id: count("dials") }).boxed()
+}
+
+fn listens(member: usize) -> bool {
+    look(|cluster| !cluster.has(member, &Fault::Killed) && !cluster.has(member, &Fault::Draining))
+}
+
+async fn connect(line: Line) -> io::Result<DuplexStream> {
+    let member = line.member;
+    tracing::debug!("{line} dials");
+    get_through(line, 1_000).await;
+    sleep(one_way(member) + one_way(member)).await;
+    if !listens(member) {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    count("accepted");
+    let (client, near) = duplex(1 << 20);
+    let (server, far) = duplex(1 << 20);
+    tokio::spawn(async move {
+        peak("connections", count("left_connections"));
+        let (mut from_client, to_client) = split(near);
+        let (mut from_server, to_server) = split(far);
+        let serving = async {
+            line.serve(server).await;
+            pending().await
+        };
+        let is_forgotten = tokio::select! {
+            biased;
+            () = until(|cluster| cluster.has(member, &Fault::Killed) || cluster.has(member, &Fault::Reset)) => false,
+            () = until(|cluster| cluster.has(member, &Fault::Forgotten)) => true,
+            () = carry(line, &mut from_client, to_server) => false,
+            () = serving => false,
+            () = carry(line, &mut from_server, to_client) => false,
+        };
+        if is_forgotten {
+            let _ = from_client.read_to_end(&mut Vec::new()).await;
+        }
+        tracing::debug!("{line} is closed");
+        figures().entry("left_connections").and_modify(|open| *open -= 1);
+    });
+    Ok(client)
+}
+
+async fn carry(line: Line, from: &mut ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+    let (sender, mut under_way) = unbounded_channel();
+    let send = async move {
+        let mut buffer = vec![0; 4_096];
+        while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            (now(), line.id, &buffer[..length]).hash(&mut *WORLD.hash.lock().unwrap());
+            let _ = sender.send((now() + one_way(line.member), buffer[..length].to_vec()));
+        }
+    };
+    let deliver = async {
+        while let Some((arrives, bytes)) = under_way.recv().await {
+            sleep_until(arrives).await;
+            get_through(line, 200).await;
+            let rate = |fault: &Fault| if let Fault::Narrow(rate) = *fault { Some(rate) } else { None };
+            sleep(look(|cluster| cluster.find(line.member, rate)).map_or(0, |rate| bytes.len() as u64 / rate)).await;
+            until(|cluster| !cluster.has(line.member, &Fault::Frozen)).await;
+            let _ = to.write_all(&bytes).await;
+        }
+        // The other side reads the last bytes before it finds the end.
+        sleep(1).await;
+    };
+    tokio::join!(send, deliver);
+}
+
+async fn get_through(Line { replica, member, .. }: Line, mut pause: Millis) {
+    let loses = |fault: &Fault| matches!(fault, Fault::Loss(share) if fastrand::u8(..100) < *share).then_some(());
+    while look(|cluster| cluster.has(member, &Fault::Cut(replica)) || cluster.find(member, loses).is_some()) {
+        sleep(pause).await;
+        pause = (2 * pause).min(30_000);
+    }
+}
+
+fn one_way(member: usize) -> Millis {
+    let latency = |fault: &Fault| if let Fault::Latency { least, most } = *fault { Some(least..=most) } else { None };
+    fastrand::u64(look(|cluster| cluster.find(member, latency)).unwrap_or(2..=4)) / 2
+}

@@ -1,0 +1,265 @@
+//! A service as the manual tells users to write it, and the record of who holds what.
+
+use std::future::pending;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use hyper_util::rt::TokioIo;
+use tenure::etcd_client::{Channel, Client, Error, LeaseGrantOptions, ResponseHeader, Txn, TxnOp};
+use tenure::{FencingToken, Health, Leadership, Observation, Session, SessionBuilder};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Endpoint;
+use tower::{ServiceExt, service_fn, util::BoxCloneSyncService};
+
+use crate::cluster::{Fault, MEMBERS};
+use crate::net::{BALANCER, address, dial};
+use crate::plan::{Load, Route, Service};
+use crate::world::{Millis, WORLD, count, look, now, peak, sleep, sleep_some};
+
+/// The ids of the leases that replicas keep beside their sessions.
+pub(crate) const USER_LEASES: Range<i64> = 1..1_000;
+
+/// Whose work runs under a name.
+pub(crate) struct Office {
+    pub(crate) holder: Option<usize>,
+    pub(crate) token: Option<FencingToken>,
+    pub(crate) changed: Millis,
+    /// The figure for the longest time without a holder.
+    vacancy: &'static str,
+}
+
+pub(crate) static LEADER: Mutex<Office> =
+    Mutex::new(Office { holder: None, token: None, changed: 0, vacancy: "no_leader" });
+pub(crate) static MUTEX: Mutex<Office> =
+    Mutex::new(Office { holder: None, token: None, changed: 0, vacancy: "no_holder" });
+
+/// Lives as long as the work does.
+struct Work(&'static Mutex<Office>, Option<CancellationToken>);
+
+impl Work {
+    fn begin(of: &'static Mutex<Office>, replica: usize, token: FencingToken, stop: Option<CancellationToken>) -> Self {
+        let mut office = of.lock().unwrap();
+        peak("two_holders", office.holder.replace(replica).is_some().into());
+        peak("token_order", (office.token.replace(token) >= Some(token)).into());
+        peak(office.vacancy, now() - office.changed);
+        office.changed = now();
+        Self(of, stop)
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        let mut office = self.0.lock().unwrap();
+        office.holder = None;
+        office.changed = now();
+        if self.1.as_ref().is_some_and(|stop| !stop.is_cancelled()) {
+            count("terms_lost");
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Replica {
+    pub(crate) index: usize,
+    pub(crate) service: Service,
+    pub(crate) stop: CancellationToken,
+    /// The leader of which its observer has told last.
+    pub(crate) observed: Arc<Mutex<Option<FencingToken>>>,
+}
+
+impl Replica {
+    pub(crate) async fn run(self) {
+        let begun = now();
+        let session = loop {
+            match self.open().await {
+                Ok(session) => break session,
+                Err(error) => self.failed("failed_opens", &error),
+            }
+            sleep(1_000).await;
+        };
+        peak("open", now() - begun);
+        let beside = async {
+            tokio::join!(
+                self.watch_health(&session),
+                self.observe(&session),
+                self.lock(&session),
+                self.ask(&session),
+                self.use_client(session.client())
+            )
+        };
+        let leading = session.election("leader").run("", self.stop.clone(), |term| self.lead(term));
+        let stopped = async {
+            self.stop.run_until_cancelled(beside).await;
+            now()
+        };
+        let (led, stopped) = tokio::join!(leading, stopped);
+        if let Err(error) = led.and(session.close().await) {
+            self.failed("gave_up", &error);
+        }
+        peak("shutdown", now() - stopped);
+    }
+
+    fn failed(&self, figure: &'static str, why: &dyn std::fmt::Debug) {
+        tracing::warn!("r{}: {figure}: {why:?}", self.index);
+        count(figure);
+    }
+
+    async fn open(&self) -> tenure::Result<Session> {
+        let mut options = tenure::connect_options();
+        if self.service.has_password {
+            options = options.with_user("user", "password");
+        }
+        let endpoint = |member| format!("http://{}", address(self.index, member));
+        let builder = match self.service.route {
+            Route::OneMember if self.index < MEMBERS => SessionBuilder::connect_with([endpoint(self.index)], options),
+            Route::AllMembers | Route::OneMember => SessionBuilder::connect_with([0, 1, 2].map(endpoint), options),
+            Route::Balancer => SessionBuilder::connect_with([endpoint(BALANCER)], options),
+            Route::PlainClient => {
+                let channels = [0, 1, 2].map(|member| {
+                    let at = address(self.index, member);
+                    Endpoint::from_shared(endpoint(member))
+                        .unwrap()
+                        .connect_timeout(Duration::from_secs(2))
+                        .timeout(Duration::from_secs(5))
+                        .http2_keep_alive_interval(Duration::from_secs(5))
+                        .keep_alive_timeout(Duration::from_secs(6))
+                        .connect_with_connector_lazy(service_fn(move |_| dial(at).map_ok(TokioIo::new)))
+                });
+                let any = move |request| channels[fastrand::usize(..MEMBERS)].clone().oneshot(request).err_into();
+                let channel = Channel::Custom(BoxCloneSyncService::new(service_fn(any)));
+                Session::builder(Client::from_channel(channel, Some(options)).await?)
+            }
+        };
+        builder.ttl(Duration::from_millis(self.service.ttl)).identity(format!("r{}", self.index)).open().await
+    }
+
+    async fn lead(&self, term: Arc<Leadership>) {
+        tracing::info!("r{} leads", self.index);
+        let _work = Work::begin(&LEADER, self.index, term.token(), Some(self.stop.clone()));
+        while self.service.load == Load::Busy {
+            sleep_some(500..=1_500).await;
+            if let Err(error) = term.txn(Txn::new().and_then([TxnOp::put("data", now().to_string(), None)])).await {
+                self.failed("failed_writes", &error);
+            }
+        }
+        pending().await
+    }
+
+    async fn watch_health(&self, session: &Session) {
+        let mut health = session.health();
+        while health.changed().await.is_ok() {
+            match &*health.borrow() {
+                Health::Safe => {}
+                Health::Lost(loss) => self.failed("leases_lost", loss),
+                jeopardy => self.failed("jeopardy", jeopardy),
+            }
+        }
+    }
+
+    async fn observe(&self, session: &Session) {
+        let mut observations = loop {
+            match session.election("leader").observe().await {
+                Ok(observations) => break observations,
+                Err(_) => sleep(1_000).await,
+            }
+        };
+        while let Some(Ok(observation)) = observations.next().await {
+            let token = if let Observation::Leader(leader) = observation { Some(leader.token()) } else { None };
+            *self.observed.lock().unwrap() = token;
+        }
+        self.failed("gave_up", &"the observer has ended");
+    }
+
+    async fn lock(&self, session: &Session) {
+        while self.service.load == Load::Busy {
+            let guard = match session.mutex("mutex").lock().await {
+                Ok(guard) => guard,
+                Err(error) => return self.failed("gave_up", &error),
+            };
+            let work = async {
+                let _work = Work::begin(&MUTEX, self.index, guard.token(), None);
+                // Now and then for longer than a lease lasts.
+                sleep_some(if fastrand::u8(..20) == 0 { 12_000..=14_000 } else { 10..=1_500 }).await;
+            };
+            let _ = guard.run(work).await;
+        }
+    }
+
+    async fn use_client(&self, mut client: Client) {
+        let watching = self.keep_watch(client.clone());
+        match self.service.load {
+            Load::Idle | Load::Busy => {}
+            Load::Streams => _ = tokio::join!(watching, self.keep_lease(client)),
+            Load::Download => _ = tokio::join!(watching, sleep(3_000).then(|()| client.get("data", None))),
+        }
+    }
+
+    async fn keep_watch(&self, mut client: Client) {
+        loop {
+            if let Ok(mut watch) = client.watch("settings", None).await
+                && let Ok(Some(created)) = watch.message().await
+                && !created.canceled()
+                && let Err(error) = watch.message().await
+            {
+                self.stream_ended(created.header(), &error);
+            }
+            sleep(500).await;
+        }
+    }
+
+    async fn keep_lease(&self, mut client: Client) {
+        let lease = USER_LEASES.start + self.index as i64;
+        let options = LeaseGrantOptions::new().with_id(lease);
+        WORLD.etcd.client().await.unwrap().lease_grant(10, Some(options)).await.unwrap();
+        loop {
+            let mut header = None;
+            let renewing = async {
+                let (mut renewals, mut replies) = client.lease_keep_alive(lease).await?;
+                loop {
+                    let _ = renewals.keep_alive().await;
+                    let Some(mut reply) = replies.message().await?.filter(|reply| reply.ttl() > 0) else {
+                        return Ok(());
+                    };
+                    header = reply.take_header();
+                    sleep(3_000).await;
+                }
+            };
+            match renewing.await {
+                Ok(()) => {}
+                Err(Error::LeaseKeepAliveError(why)) => return self.failed("user_leases_lost", &why),
+                Err(error) => self.stream_ended(header.as_ref(), &error),
+            }
+            sleep(100).await;
+        }
+    }
+
+    /// `header` is that of an earlier reply on the stream.
+    fn stream_ended(&self, header: Option<&ResponseHeader>, error: &Error) {
+        let Some(member) = header.map(|header| header.member_id() as usize - 1) else { return };
+        if error.to_string().contains("another one takes over") {
+            let faults = look(|cluster| cluster.members[member].faults.clone());
+            let is_well = faults.iter().all(|fault| matches!(fault, Fault::Narrow(_)));
+            self.failed(if is_well { "well_streams_ended" } else { "ill_streams_ended" }, error);
+        }
+    }
+
+    /// Calls with a limit. Nobody else wants the lock.
+    async fn ask(&self, session: &Session) {
+        while self.service.load == Load::Busy {
+            sleep_some(1_000..=5_000).await;
+            let begun = now();
+            let tried = session.mutex(format!("own{}", self.index)).try_lock_for(Duration::from_secs(3)).await;
+            peak("over_limit", (now() - begun).saturating_sub(3_010));
+            match tried.map(|guard| guard.is_some()) {
+                Ok(true) => {}
+                other => self.failed("failed_tries", &other),
+            }
+            sleep_some(0..=2_000).await;
+            if let Err(error) = session.election("leader").leader().await {
+                self.failed("failed_reads", &error);
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! One run: the replicas, the faults of a plan, a calm time, and the end of all replicas.
+
+use futures_util::future::join_all;
+use tenure::etcd_client::GetOptions;
+use tenure::testing::FakeEtcd;
+use tokio::runtime::Handle;
+
+use crate::cluster::{Cluster, change, tick};
+use crate::plan::{Event, Load, Plan};
+use crate::replica::{LEADER, MUTEX, Replica, USER_LEASES};
+use crate::world::{Millis, WORLD, look, now, peak, sleep, sleep_until, within};
+
+/// So long after the last fault, all is as if there had been none.
+const RECOVERY: Millis = 25_000;
+
+pub(crate) async fn run(plan: &Plan) {
+    FakeEtcd::dial_with(crate::net::dial);
+    change(|cluster| cluster.leader = Some(0));
+    tokio::spawn(tick());
+    let mut store = WORLD.etcd.client().await.unwrap();
+    let tasks = || Handle::current().metrics().num_alive_tasks() as u64;
+    let own_tasks = tasks();
+    sleep(1).await;
+
+    let is_busy = plan.service.load == Load::Busy;
+    if plan.service.load == Load::Download {
+        store.put("data", vec![0; 1_000_000], None).await.unwrap();
+    }
+    let start = |index| {
+        let replica = Replica { index, service: plan.service, stop: <_>::default(), observed: <_>::default() };
+        (replica.clone(), tokio::spawn(replica.run()))
+    };
+    let mut replicas: Vec<_> = (0..plan.replicas).map(start).collect();
+    let deploying = async {
+        let Some(delay) = plan.deploys_after else { return };
+        sleep_until(fastrand::choice(&plan.events).unwrap().at + delay).await;
+        let Some(leader) = LEADER.lock().unwrap().holder else { return };
+        tracing::info!("r{leader} shuts down");
+        replicas[leader].0.stop.cancel();
+        replicas.push(start(replicas.len()));
+    };
+    let watching = tokio::spawn(watch_vacancies(plan.service.load));
+    tokio::join!(deploying, join_all(plan.events.iter().map(inflict)));
+    sleep(RECOVERY).await;
+    watching.abort();
+
+    let token = LEADER.lock().unwrap().token;
+    peak("not_recovered", LEADER.lock().unwrap().holder.is_none().into());
+    peak("not_recovered", (is_busy && now() - MUTEX.lock().unwrap().changed > 15_000).into());
+    let running: Vec<_> = replicas.iter().map(|(replica, _)| replica).filter(|it| !it.stop.is_cancelled()).collect();
+    let candidates = store.get("leader/", Some(GetOptions::new().with_prefix())).await.unwrap().kvs().len();
+    peak("not_recovered", (candidates != running.len()).into());
+    for replica in running {
+        peak("stale_observer", (*replica.observed.lock().unwrap() != token).into());
+        replica.stop.cancel();
+    }
+    tracing::info!("all shut down");
+    within(RECOVERY, join_all(replicas.into_iter().map(|(_, task)| task))).await;
+    let keys = store.get("", Some(GetOptions::new().with_all_keys())).await.unwrap();
+    peak("left_keys", keys.kvs().iter().filter(|kv| kv.key() != b"data").count() as u64);
+    let leases = store.leases().await.unwrap();
+    peak("left_leases", leases.leases().iter().filter(|lease| !USER_LEASES.contains(&lease.id())).count() as u64);
+    sleep(RECOVERY).await;
+    peak("left_watches", WORLD.etcd.watches() as u64);
+    peak("left_tasks", tasks() - own_tasks);
+}
+
+/// "Somebody leads": measures for how long no work runs under a name although etcd serves.
+async fn watch_vacancies(load: Load) {
+    let mut serves_since = 0;
+    loop {
+        sleep(100).await;
+        if !look(Cluster::serves) {
+            serves_since = now();
+        }
+        for office in [&LEADER].into_iter().chain((load == Load::Busy).then_some(&MUTEX)) {
+            let office = office.lock().unwrap();
+            if office.holder.is_none() {
+                peak("idle_in_vain", now() - office.changed.max(serves_since));
+            }
+        }
+    }
+}
+
+async fn inflict(Event { at, lasts, members, fault }: &Event) {
+    sleep_until(*at).await;
+    tracing::info!("{fault:?} begins on {members:?}");
+    change(|cluster| cluster.begin(members, fault));
+    sleep(*lasts).await;
+    tracing::info!("{fault:?} ends on {members:?}");
+    change(|cluster| cluster.end(members, fault));
+}
