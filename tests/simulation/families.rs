@@ -202,7 +202,12 @@ fn series() {
     simulate(|plan| {
         for _ in 0..6 {
             let (lasts, fault) = any_fault(8_000);
-            plan.fault(&one(), lasts, fault).later(lasts + fastrand::u64(2_000..6_000));
+            let member = one();
+            plan.fault(&member, lasts, fault.clone()).later(lasts);
+            if fault == Draining {
+                plan.fault(&member, 1, Killed);
+            }
+            plan.later(fastrand::u64(2_000..6_000));
         }
         plan.ends_no_term().at_most("idle_in_vain", IDLE_BESIDE_SILENT_WATCH);
     });
@@ -326,7 +331,7 @@ fn chaos() {
             let (lasts, fault) = any_fault(25_000);
             plan.fault(&members, lasts, fault).later(fastrand::u64(..10_000));
         }
-        plan.at_most("idle_in_vain", 23_000).at_most("dials", 5_000).at_most("requests", 10_000);
+        plan.at_most("idle_in_vain", 23_000).at_most("dials", 1_000).at_most("requests", 10_000);
     });
 }
 

@@ -28,7 +28,7 @@ use crate::world::{Millis, WORLD, count, look, now, sleep, sleep_some, until, wi
 const REQUEST_TIMEOUT: Millis = 7_000;
 
 /// After this time, a caller may have given up, and the same request is no copy any more.
-const COPY_THRESHOLD: Millis = 2_500;
+const COPY_THRESHOLD: Millis = 4_000;
 
 const STALE_TOKEN: &str = "etcdserver: invalid auth token";
 

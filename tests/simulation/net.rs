@@ -26,7 +26,7 @@ pub(crate) fn dial(at: SocketAddr) -> BoxFuture<'static, io::Result<DuplexStream
     let listening: Vec<_> = (0..MEMBERS).filter(|member| listens(*member)).collect();
     let named = (0..MEMBERS).find(|member| address(replica, *member) == at);
     let member = named.or_else(|| fastrand::choice(listening)).unwrap_or(0);
-    connect(Line { replica, member, id: count("dials") }).boxed()
+    connect(Line { replica, member, id: count("syns") }).boxed()
 }
 
 fn listens(member: usize) -> bool {
@@ -41,7 +41,7 @@ async fn connect(line: Line) -> io::Result<DuplexStream> {
     if !listens(member) {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
-    count("accepted");
+    count("dials");
     let (client, near) = duplex(1 << 20);
     let (server, far) = duplex(1 << 20);
     tokio::spawn(async move {

@@ -107,7 +107,7 @@ impl Plan {
     }
 
     pub(crate) fn costs_no_lease(&mut self) -> &mut Self {
-        self.at_most("leases_lost", 0).at_most("dials", 500).at_most("requests", 2_000)
+        self.at_most("leases_lost", 0).at_most("dials", 150).at_most("requests", 2_000)
     }
 
     pub(crate) fn ends_no_term(&mut self) -> &mut Self {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use futures_util::{StreamExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use tenure::etcd_client::{Channel, Client, Error, LeaseGrantOptions, ResponseHeader, Txn, TxnOp};
 use tenure::{FencingToken, Health, Leadership, Observation, Session, SessionBuilder};
@@ -192,7 +192,13 @@ impl Replica {
         match self.service.load {
             Load::Idle | Load::Busy => {}
             Load::Streams => _ = tokio::join!(watching, self.keep_lease(client)),
-            Load::Download => _ = tokio::join!(watching, sleep(3_000).then(|()| client.get("data", None))),
+            Load::Download => {
+                let download = async {
+                    sleep(3_000).await;
+                    client.get("data", None).await
+                };
+                let _ = tokio::join!(watching, download);
+            }
         }
     }
 
