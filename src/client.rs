@@ -9,6 +9,7 @@
 //! | [`transport`](crate::transport), a layer below | Which member gets a request? What happens if it fails or moves? |
 //! | [`requests`] | How long may a call take, and when is it retried? |
 //! | [`budget`] | How many hedged requests and retries may be sent while etcd is slow? |
+//! | [`outage`] | When does a back-off end early? |
 //! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
 //! | [`chunks`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
@@ -27,6 +28,7 @@ pub(crate) mod first_options;
 pub(crate) mod history;
 pub(crate) mod kv;
 mod linger;
+mod outage;
 pub(crate) mod patience;
 pub(crate) mod requests;
 pub(crate) mod watch_token;

@@ -14,7 +14,8 @@ pub(crate) use self::remark::with_remark;
 #[cfg(feature = "fake")]
 pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
-    Verdict, code, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token, unsent, verdict,
+    Verdict, abandoned, code, is_abandoned, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token,
+    shows_wrong_setting, unsent, verdict,
 };
 pub(crate) use self::text::{NO_FULL_ETCD, NO_MEMBER, NO_PORT, explain, explain_tls_options, system_words};
 use crate::printable::printable;
@@ -256,7 +257,7 @@ impl Error {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Etcd { .. } => self.may_pass() && !self.status().is_some_and(status::shows_wrong_setting),
+            Self::Etcd { .. } => self.may_pass() && !self.status().is_some_and(shows_wrong_setting),
             Self::Unknown | Self::NotACandidate { .. } | Self::CannotBeAsked { .. } => true,
             Self::KeyTaken { lease, .. } => *lease != 0,
             Self::Lost(Loss::Expired | Loss::Revoked | Loss::Deleted | Loss::Rewound) => true,

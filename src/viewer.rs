@@ -12,10 +12,8 @@ use crate::name::{Name, check_namespace};
 use crate::once::{JobStatus, read_status};
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
+use crate::transport::CALL_TIMEOUT;
 use etcd_client::Client;
-
-/// How long a call may take.
-const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// If a watch reports nothing for this long, the observer reads the present state to check the watch.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -59,7 +57,7 @@ pub struct Viewer {
 impl Viewer {
     /// Returns a viewer that reads through `client`. Makes no request.
     pub fn new(client: Client) -> Self {
-        Self { requests: Requests::new(client.into(), CALL_LIMIT), namespace: String::new() }
+        Self { requests: Requests::new(client.into(), CALL_TIMEOUT), namespace: String::new() }
     }
 
     /// Sets the prefix of all names, as [`SessionBuilder::namespace`](crate::SessionBuilder::namespace) does for a session.

@@ -10,7 +10,9 @@
 //! | etcd answers, however late | has all tokens for retries |
 //! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry if it has fewer than 2, or else for a hedge |
 //!
-//! So a member that hangs is got round as long as another one answers. If all of etcd is slow, hedges would only add to its
+//! The crate's own connection has no tokens for hedges, unless a proxy spreads its requests: all would reach the same member.
+//!
+//! On other clients, a member that hangs is got round as long as another one answers. If all of etcd is slow, hedges would only add to its
 //! load. A session then has about one extra request on its way, and learns from it when etcd is back.
 //!
 //! The budget only throttles, and `backoff.rs` has only the delays. Retries are decided in these files:
@@ -34,6 +36,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::engine::retry_tokens::{RetryKind, RetryTokens};
 use crate::error::CallError;
 use crate::sync::lock;
+use crate::transport::Caller;
 
 /// A call that takes longer is late. It is also the period while nothing shows that etcd is slow: all hedges may have
 /// gone to a member that hangs, before the connection to it counted as silent.
@@ -45,6 +48,7 @@ pub(crate) struct Budget {
     /// The period while etcd is slow.
     slow_period: Duration,
     refilled: Notify,
+    pub(crate) caller: Caller,
 }
 
 #[derive(Debug)]
@@ -79,7 +83,7 @@ impl Balance {
 
 impl Budget {
     pub(super) fn new(slow_period: Duration) -> Self {
-        Self { balance: Mutex::new(Balance::full()), slow_period, refilled: Notify::new() }
+        Self { balance: Mutex::new(Balance::full()), slow_period, refilled: Notify::new(), caller: Caller::default() }
     }
 
     /// Accounts for the end of a call.
@@ -87,8 +91,8 @@ impl Budget {
         let is_prompt = sent.elapsed() <= PROMPT;
         let shows_no_load = match outcome {
             Ok(_) => is_prompt,
-            // etcd has not worked on a request that has never left, or that it has refused for lack of a leader.
-            Err(error) => (is_prompt || error.is_without_effect()) && !error.is_overload(),
+            // etcd has not worked on a request that has never left or was lost, or that it has refused for lack of a leader.
+            Err(error) => (is_prompt || error.is_without_effect() || error.is_abandoned()) && !error.is_overload(),
         };
         let mut balance = lock(&self.balance);
         if shows_no_load {
@@ -135,6 +139,9 @@ impl Budget {
     pub(crate) fn with_tokens<T>(&self, spend: impl FnOnce(&mut RetryTokens) -> T) -> T {
         let mut balance = lock(&self.balance);
         balance.update();
+        if !self.caller.can_hedge() {
+            balance.tokens.remove_hedges();
+        }
         spend(&mut balance.tokens)
     }
 }

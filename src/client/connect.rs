@@ -15,15 +15,8 @@ use super::requests::{Connected, SLOW_LOGIN};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, code, verdict};
 use crate::transport::warnings::Opening;
-use crate::transport::{Options, Transport, address, invalid};
+use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, address, invalid};
 use etcd_client::{self, Client, ConnectOptions};
-
-/// The time limit for connecting, and for opening a session if nobody listens at the endpoints.
-pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-
-/// The time limit for a request, as in etcd's own clients. It is shorter for a short TTL, so that a member that hangs
-/// does not cost the lease. Also the time limit for opening a session if somebody listens but does not answer.
-pub(crate) const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is dead.
 const LOOK_UP_LIMIT: Duration = Duration::from_secs(15);
@@ -41,8 +34,8 @@ const LOOK_UP_LIMIT: Duration = Duration::from_secs(15);
 #[must_use = "options do nothing until a client is connected with them"]
 pub fn connect_options() -> ConnectOptions {
     ConnectOptions::new()
-        .with_connect_timeout(CONNECT_LIMIT)
-        .with_timeout(CALL_LIMIT)
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout(CALL_TIMEOUT)
         .with_keep_alive(Duration::from_secs(5), Duration::from_secs(6))
         .with_keep_alive_while_idle(false)
         .with_require_leader(true)
@@ -163,7 +156,7 @@ pub(crate) async fn log_in(
     let begun = patience.next_step();
     let mut delays = backoff::delays();
     let mut clients = FuturesUnordered::new();
-    let answer = patience.limit.unwrap_or(CALL_LIMIT);
+    let answer = patience.limit.unwrap_or(CALL_TIMEOUT);
     let opening = Opening::begin(&names, patience.limit);
     loop {
         clients.push(transport.client(options.clone()));
@@ -181,7 +174,7 @@ pub(crate) async fn log_in(
             Err(error @ etcd_client::Error::GRpcStatus(_)) => error,
             Err(error) => return Err(invalid(option, &names, &error)),
         };
-        let limit = patience.limit.unwrap_or(if clients.is_empty() { CONNECT_LIMIT } else { CALL_LIMIT });
+        let limit = patience.limit.unwrap_or(if clients.is_empty() { CONNECT_TIMEOUT } else { CALL_TIMEOUT });
         let delay = delays.next();
         let verdict = verdict(&error);
         let error = Error::from(error).at(&names);

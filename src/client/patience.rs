@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What a step still gets after one that has succeeded late: as much as without patience.
-const LEAST: Duration = Duration::from_secs(5);
+use crate::transport::CALL_TIMEOUT;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
@@ -19,9 +18,10 @@ impl Patience {
         Self { limit, since: Instant::now() }
     }
 
-    /// Returns the instant from which the limit counts for a step that begins now.
+    /// Returns the instant from which the limit counts for a step that begins now. After a step that has succeeded late, the
+    /// next one still gets as much time as without patience.
     pub(crate) fn next_step(self) -> Instant {
-        let most_spent = self.limit.unwrap_or_default().saturating_sub(LEAST);
+        let most_spent = self.limit.unwrap_or_default().saturating_sub(CALL_TIMEOUT);
         Instant::now() - self.since.elapsed().min(most_spent)
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::budget::Budget;
 use super::kv::Kv;
+use super::outage::Outage;
 use crate::backoff::{self, Delays};
 use crate::engine::retry_tokens::RetryKind;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
@@ -51,6 +52,7 @@ pub(crate) struct Requests {
     pub(crate) kv: Kv,
     pub(crate) call_limit: Duration,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) outage: Outage,
     last_login: Arc<Mutex<Option<PendingLogin>>>,
 }
 
@@ -68,30 +70,41 @@ impl Requests {
         let Connected { client, endpoints, transport } = connected;
         let kv = Kv::new(client.kv_client().max_decoding_message_size(MAX_REPLY));
         let budget = Arc::new(Budget::new(call_limit));
-        Self { client, endpoints, transport, kv, call_limit, budget, last_login: Arc::default() }
+        Self {
+            client,
+            endpoints,
+            transport,
+            kv,
+            call_limit,
+            budget,
+            outage: Outage::default(),
+            last_login: Arc::default(),
+        }
     }
 
     pub(crate) fn watch_client(&self) -> WatchClient {
         self.client.watch_client().max_decoding_message_size(MAX_REPLY)
     }
 
-    /// Makes a call under a time limit of ours, since the client may have none.
+    /// Makes a call under a time limit of ours, since the client may have none. The call fails early if it is probably lost, so
+    /// that the caller can repeat it.
     pub(crate) fn call<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
         call: F,
     ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
-        let mut call = Box::pin(self.call_in_own_task(call));
-        poll_fn(move |context| {
-            let polled = call.as_mut().poll(context);
-            // The begin and the end of a call wake the tasks of the connection, which also carries the renewals.
-            share_woken_task();
-            polled
-        })
+        beside_users_code(self.call_in_own_task(call))
     }
 
-    /// Does the same in a task that runs no code of the user. The call is boxed, since a future of the client takes some
-    /// kilobytes, which every future around it would carry.
+    /// Does the same in a task that runs no code of the user.
     pub(crate) fn call_in_own_task<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
+        &self,
+        call: F,
+    ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
+        self.limited(self.budget.caller.repeats(call))
+    }
+
+    /// The call is boxed, since a future of the client takes some kilobytes, which every future around it would carry.
+    fn limited<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
         call: F,
     ) -> impl Future<Output = Result<T, CallError>> + Send + use<T, F> {
@@ -110,7 +123,7 @@ impl Requests {
 
     /// Waits for the next delay, and then acquires a retry token for a call that has failed. Cancel safe.
     pub(crate) async fn acquire_retry(&self, delays: &mut Delays) {
-        sleep(delays.next()).await;
+        self.outage.back_off(delays).await;
         self.budget.acquire(RetryKind::Retry).await;
     }
 
@@ -119,7 +132,7 @@ impl Requests {
         if Instant::now() >= until {
             return false;
         }
-        sleep(delays.next()).await;
+        self.outage.back_off(delays).await;
         timeout_at(until, self.budget.acquire(RetryKind::Retry)).await.is_ok()
     }
 
@@ -205,7 +218,7 @@ impl Requests {
                 _ => return Ok(()),
             };
             // Like every deletion, it does not wait for the budget.
-            sleep(delays.next()).await;
+            self.outage.back_off(&mut delays).await;
         }
     }
 
@@ -216,7 +229,7 @@ impl Requests {
         let mut delays = backoff::delays();
         loop {
             let mut kv = self.kv.clone();
-            let error = match self.call(kv.txn(txn.clone())).await {
+            let error = match beside_users_code(self.limited(kv.txn(txn.clone()))).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -277,4 +290,15 @@ impl Requests {
             }
         }
     }
+}
+
+/// The begin and the end of a call wake the tasks of the connection, which also carries the renewals. The user's code may block
+/// the thread afterwards.
+fn beside_users_code<F: Future>(call: F) -> impl Future<Output = F::Output> {
+    let mut call = Box::pin(call);
+    poll_fn(move |context| {
+        let polled = call.as_mut().poll(context);
+        share_woken_task();
+        polled
+    })
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::requests::Requests;
+use crate::backoff::Delays;
 use crate::error::{is_denial, is_stale_token};
 
 /// How long a new token is certainly valid.
@@ -25,15 +26,22 @@ impl WatchToken {
         self.fresh_until.is_some_and(|until| Instant::now() <= until)
     }
 
-    /// Logs in for the next stream, if an expired token can explain `why` the last one broke.
-    pub(crate) async fn renew_after(&mut self, requests: &Requests, why: &str) {
-        if !is_stale_token(why) && !is_denial(why) {
+    /// Prepares the next stream: backs off, and logs in if an expired token can explain `why` the last one broke.
+    pub(crate) async fn recover(&mut self, requests: &Requests, why: &str, delays: &mut Delays) {
+        let needs_login = is_stale_token(why) || is_denial(why);
+        // Other requests have found the token expired, too. After a pause, their login would be over, and this a second one.
+        if !needs_login || self.is_fresh() {
+            requests.outage.back_off(delays).await;
+        }
+        if !needs_login {
             return;
         }
         // If etcd refuses the login for good, no token is better than this one.
         let is_best = requests.log_in().await.unwrap_or(true);
         if is_best {
             self.fresh_until = Some(Instant::now() + FRESH);
+        } else {
+            requests.outage.back_off(delays).await;
         }
     }
 }

@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_stream::Stream;
 
 pub use self::step::Observation;
@@ -197,8 +197,7 @@ impl Observer {
                 }
             };
             tracing::debug!(name = self.name.as_str(), why = &*printable(&why), "an observer's watch broke");
-            sleep(delays.next()).await;
-            token.renew_after(&self.requests, &why).await;
+            token.recover(&self.requests, &why, &mut delays).await;
         }
     }
 

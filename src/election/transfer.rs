@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::leadership::Leadership;
 use crate::backoff;
@@ -309,7 +309,7 @@ impl Leave {
                     }
                 }
             }
-            sleep(delays.next()).await;
+            self.core.outage.back_off(&mut delays).await;
         }
     }
 }

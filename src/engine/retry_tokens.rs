@@ -56,6 +56,10 @@ impl RetryTokens {
         self.retries = Self::FULL.retries;
     }
 
+    pub(crate) fn remove_hedges(&mut self) {
+        self.hedges = 0;
+    }
+
     pub(crate) fn cut(&mut self) {
         self.hedges = 0;
         self.retries = self.retries.min(Self::UNANSWERED_RETRIES);

@@ -4,7 +4,7 @@ use etcd_client::Txn;
 use etcd_client::proto::PbTxnRequest;
 use prost::Message as _;
 
-use super::status::{OVERLOAD, Verdict, is_without_effect, verdict, was_too_large_to_read};
+use super::status::{OVERLOAD, Verdict, is_abandoned, is_without_effect, verdict, was_too_large_to_read};
 
 /// The error of a call that has a time limit.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +40,11 @@ impl CallError {
     /// Returns whether etcd has refused the request because it cannot keep up.
     pub(crate) fn is_overload(&self) -> bool {
         matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if status.message() == OVERLOAD)
+    }
+
+    /// Returns whether the request was probably lost, with its member or with etcd's leader.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if is_abandoned(status))
     }
 
     /// Returns whether the request may still take effect. With "no space", etcd is done with it one way or the other.

@@ -139,7 +139,7 @@ fn is_lasting_page(status: &Status) -> bool {
 
 /// Returns whether the server was reached, and the connection has failed for a reason that stays: one side refuses the
 /// other's certificate, or they speak different protocols.
-pub(super) fn shows_wrong_setting(status: &Status) -> bool {
+pub(crate) fn shows_wrong_setting(status: &Status) -> bool {
     // tonic and OpenSSL have no public types for these.
     const WITHOUT_TYPE: [&str; 2] = ["HTTP/2 was not negotiated", "certificate verify failed"];
     causes(status).any(|cause| {
@@ -193,6 +193,21 @@ pub(crate) fn unsent(reason: Status) -> Status {
     status.set_source(std::sync::Arc::new(Unsent(reason)));
     status
 }
+
+/// Returns the failure of a request or stream for which the transport waits no longer. It may have taken effect.
+pub(crate) fn abandoned() -> Status {
+    let mut status = Status::unavailable(Abandoned.to_string());
+    status.set_source(std::sync::Arc::new(Abandoned));
+    status
+}
+
+pub(crate) fn is_abandoned(status: &Status) -> bool {
+    causes(status).any(|cause| cause.is::<Abandoned>())
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the member has stopped serving: another one takes over")]
+struct Abandoned;
 
 struct Unsent(Status);
 

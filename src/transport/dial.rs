@@ -1,119 +1,128 @@
-//! Connects to an address, and tries the member there.
+//! Connects to an address, and checks the member there.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::ConnectOptions;
-use futures_util::future::{BoxFuture, FutureExt as _};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use http::HeaderValue;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::link::Link;
 use super::proof::Marks;
 use super::request_kind::RequestKind;
-use super::unanswered::CALL;
+use super::route::Route;
+use super::status_class::StatusClass;
+use super::times::{HEAD_START, RETRY_INTERVAL, SILENCE_THRESHOLD};
 
-/// The pause before the first redial. Each further pause is longer by a third. That makes seven connections in the 5 s of a
-/// request: if one of three members hangs, all of them reach it once in 2,187 times.
-const REDIAL: Duration = Duration::from_millis(300);
+/// How long an election may take until the members that have no leader count as failed.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An address, and what the member there has to show.
-#[derive(Clone)]
-pub(super) struct Dial<'a> {
+/// What the dials of one search share.
+pub(super) struct Dials<'a> {
+    pub(super) route: &'a Route,
+    /// The link in use so far.
+    old: Option<&'a Link>,
+    begun: Instant,
+    /// Health checks that are repeated take turns, so that their rate does not grow with the number of members.
+    turn: Mutex<()>,
+}
+
+pub(super) struct Dial {
     pub(super) at: SocketAddr,
     pub(super) endpoint: Endpoint,
-    pub(super) options: &'a ConnectOptions,
     /// For an address that the caller has not given.
     pub(super) marks: Option<Marks>,
-    /// What the member has to serve after a read.
-    pub(super) kinds: Vec<RequestKind>,
-    /// Since when the member in use has been silent, if it may only be slow.
-    pub(super) rival: Option<Instant>,
-    pub(super) token: Option<HeaderValue>,
-    /// Gets the link when it has served the read.
-    pub(super) readable: mpsc::UnboundedSender<Link>,
 }
 
-/// Dials again, in turn, the addresses whose first dial has no outcome yet. A balancer may choose another member each time.
-#[derive(Default)]
-pub(super) struct Redials<'a> {
-    silent: VecDeque<Weak<Dial<'a>>>,
-    /// When the next one is due, and the pause before it.
-    next: Option<(Instant, Duration)>,
-    under_way: FuturesUnordered<BoxFuture<'a, Result<Link, Status>>>,
-}
+impl<'a> Dials<'a> {
+    pub(super) fn new(route: &'a Route, old: Option<&'a Link>) -> Self {
+        Self { route, old, begun: Instant::now(), turn: Mutex::new(()) }
+    }
 
-impl Dial<'_> {
-    pub(super) async fn run(&self) -> Result<Link, Status> {
-        let link = Link::connect(self.at, &self.endpoint).await?;
-        let mut read_took = read(&link).await?;
-        if let Some(marks) = &self.marks {
-            marks.prove(&link, self.options).await?;
+    /// Returns the link in use, unless its connection has ended.
+    pub(super) fn in_use(&self) -> Option<&'a Link> {
+        self.old.filter(|old| !old.health.is_over())
+    }
+
+    /// Returns the link in use when its member has served the overdue kinds.
+    pub(super) async fn recover(&self, old: &Link) -> Result<Link, Status> {
+        // The read comes first, because it waits for an election. A write or a renewal would be lost with the last leader.
+        self.check(old, &[RequestKind::Read]).await?;
+        let overdue = old.health.unanswered().overdue(Instant::now());
+        self.check(old, &overdue).await?;
+        Ok(old.clone())
+    }
+
+    /// Returns a link whose member serves: a new one, or the one in use if that is no worse.
+    pub(super) async fn run(&self, dial: &Dial, options: &ConnectOptions) -> Result<Link, Status> {
+        let link = Link::connect(dial.at, &dial.endpoint, &self.route.spread).await?;
+        // So the link learns how slow its member is.
+        link.health.ask(RequestKind::Read);
+        self.check(&link, &[RequestKind::Read]).await?;
+        if let Some(old) = self.old.filter(|_| dial.marks.is_none()) {
+            link.keep_token(old.token().as_ref());
         }
-        if let Some(token) = &self.token {
-            link.keep_token(token);
+        if let Some(old) = self.in_use() {
+            let doubted = old.health.unanswered().doubted(self.begun, Instant::now());
+            if !old.is_worse(&link, &doubted, HEAD_START).await? {
+                return Ok(old.clone());
+            }
+        } else {
+            // A member that still fails what it has failed lately comes last, but it is better than none.
+            let _ = timeout(ELECTION_TIMEOUT, self.check(&link, &self.route.members.failed_kinds(dial.at))).await;
         }
-        let _ = self.readable.send(link.clone());
-        ask(&link, &self.kinds).await?;
-        // If all members are slow, one is first by chance. A read can also have waited for an election, so it is tried again.
-        while self.rival.is_some_and(|since| since.elapsed() < (3 * read_took).min(CALL)) {
-            read_took = read(&link).await?;
+        if let Some(marks) = &dial.marks {
+            marks.prove(&link, options).await?;
         }
         Ok(link)
     }
-}
 
-/// Returns how long a read takes.
-async fn read(link: &Link) -> Result<Duration, Status> {
-    let begun = Instant::now();
-    ask(link, &[RequestKind::Read]).await?;
-    Ok(begun.elapsed())
-}
-
-/// A link that is used later then knows how slow its member is, and what it has not served.
-async fn ask(link: &Link, kinds: &[RequestKind]) -> Result<(), Status> {
-    for kind in kinds {
-        link.health.ask(*kind);
-    }
-    link.serve(kinds).await
-}
-
-impl<'a> Redials<'a> {
-    /// Adds the address of `first`, which begins at `begins`, for as long as its owner keeps it.
-    pub(super) fn add(&mut self, first: &Arc<Dial<'a>>, begins: Instant) {
-        self.silent.push_back(Arc::downgrade(first));
-        self.next.get_or_insert((begins + REDIAL, REDIAL));
+    /// Returns how long a member is asked before the next one is. If it is silent like the one in use, all of etcd may be slow or
+    /// elect a leader, and all clients search at once.
+    pub(super) fn head_start(&self) -> Duration {
+        self.in_use().map_or(HEAD_START, |old| 2 * old.health.unanswered().least_patience(Instant::now()))
     }
 
-    /// Returns the first link whose member serves. Cancel safe.
-    pub(super) async fn winner(&mut self) -> Link {
+    /// Returns whether one address may stand for several members.
+    fn may_be_balanced(&self) -> bool {
+        !self.route.members.is_direct()
+    }
+
+    /// Returns whether the link in use reaches the member at `at`. A second connection there would only add to its load.
+    pub(super) fn is_connected_to(&self, at: SocketAddr) -> bool {
+        let is_heard = |old: &Link| old.health.unanswered().silence(Instant::now()) < 2 * SILENCE_THRESHOLD;
+        !self.may_be_balanced() && self.in_use().is_some_and(|old| old.at == at && is_heard(old))
+    }
+
+    /// Takes the next address from `dialled` at which one more connection may help, and puts it at the back. Each dial that
+    /// is under way has a reference to its address.
+    pub(super) fn next_redial(&self, dialled: &mut VecDeque<Arc<Dial>>) -> Option<Arc<Dial>> {
+        let is_unused = |dial: &Arc<Dial>| Arc::strong_count(dial) == 1 && !self.is_connected_to(dial.at);
+        let next = dialled.iter().position(|dial| self.may_be_balanced() || is_unused(dial))?;
+        dialled.rotate_left(next + 1);
+        dialled.back().cloned()
+    }
+
+    /// Checks a member, and waits for an election.
+    async fn check(&self, link: &Link, kinds: &[RequestKind]) -> Result<(), Status> {
+        let begun = Instant::now();
         loop {
-            let Some((due, pause)) = self.next else { return std::future::pending().await };
-            tokio::select! {
-                biased;
-                Some(outcome) = self.under_way.next() => if let Ok(link) = outcome {
-                    return link;
-                },
-                () = sleep_until(due) => {
-                    self.redial();
-                    let pause = pause + pause / 3;
-                    self.next = Some((Instant::now() + pause, pause));
-                }
+            let Err(status) = link.check(kinds).await else { return Ok(()) };
+            if StatusClass::of(&status) != StatusClass::Unavailable || link.health.is_over() {
+                return Err(status);
+            }
+            if timeout(ELECTION_TIMEOUT.saturating_sub(begun.elapsed()), self.next_turn()).await.is_err() {
+                return Err(status);
             }
         }
     }
 
-    fn redial(&mut self) {
-        self.silent.retain(|first| first.strong_count() > 0);
-        let Some(first) = self.silent.pop_front().and_then(|first| first.upgrade()) else { return };
-        self.silent.push_back(Arc::downgrade(&first));
-        let dial = Dial::clone(&first);
-        self.under_way.push(async move { dial.run().await }.boxed());
+    pub(super) async fn next_turn(&self) {
+        let _turn = self.turn.lock().await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

@@ -2,25 +2,29 @@
 //!
 //! 1. Each message that leaves or arrives is reported to the connection's health, with the kind of the request.
 //! 2. The body of the request can be taken back until the connection has read of it.
-//! 3. When its member is replaced, a watch stream breaks, and so does a renewal stream that has no reply yet. Their owners open
-//!    them again, on the new member. Other requests go on, because their answers may still come. Beside a renewal stream that
-//!    is silent, the session opens another one.
+//! 3. A request of the crate's fails when it is probably lost, and a watch stream when its member is replaced. Their owners send
+//!    them again. Renewal streams go on, since late answers count: beside one that is silent, the session opens another one.
+//! 4. A stream of the user's ends when its member is dead. The user's other requests go on, because their answers may still come.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, FutureExt as _};
+use etcd_client::proto::PbResponseHeader;
+use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 use http::{Request, Response, Uri, request::Parts};
 use http_body::Frame;
+use prost::Message as _;
 use tonic::{Code, Status, body::Body};
 use tower::BoxError;
 
+use super::caller::Origin;
 use super::first_reply;
 use super::health::LinkHealth;
 use super::link::Link;
-use super::request_kind::RequestKind;
+use super::request_kind::{PREFIX, RequestKind};
+use crate::error::abandoned;
 use crate::sync::lock;
 
 pub(super) struct Exchange {
@@ -40,7 +44,7 @@ struct Incoming {
     exchange: Arc<Exchange>,
     body: Body,
     has_begun: bool,
-    /// Only a watch stream has it.
+    /// Only a stream has it.
     moved: Option<BoxFuture<'static, ()>>,
 }
 
@@ -49,18 +53,36 @@ impl Exchange {
         Arc::new(Self { health, uri, kind: OnceLock::new(), unread: Mutex::new(Some(body)) })
     }
 
-    pub(super) async fn send(self: &Arc<Self>, link: &Link, head: Parts) -> Result<Response<Body>, BoxError> {
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        link: &Link,
+        head: Parts,
+        origin: Origin,
+    ) -> Result<Response<Body>, BoxError> {
         let request = Request::from_parts(head, Body::new(Outgoing { exchange: self.clone(), body: None }));
-        let replaced = &self.health.replaced;
-        let is_stream = self.kind().is_stream();
+        let mut moved = self.end_of_stream(origin);
         let response = tokio::select! {
             biased;
             response = link.call(request) => response?,
-            () = replaced.cancelled(), if is_stream => return Err(moved().into()),
+            () = self.health.until_lost(), if origin == Origin::Crate => return Err(abandoned().into()),
+            Some(()) = OptionFuture::from(moved.as_mut()) => return Err(abandoned().into()),
         };
         self.judge(response.headers());
-        let moved = (self.kind() == RequestKind::Watch).then(|| replaced.clone().cancelled_owned().boxed());
         Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, has_begun: false, moved })))
+    }
+
+    /// Returns what ends the request after its response has begun.
+    fn end_of_stream(&self, origin: Origin) -> Option<BoxFuture<'static, ()>> {
+        match origin {
+            Origin::Crate if self.kind() == RequestKind::Watch => {
+                Some(self.health.replaced.clone().cancelled_owned().boxed())
+            }
+            Origin::User if self.kind().is_stream() || self.uri.path() == "/v3electionpb.Election/Observe" => {
+                let mut is_dead = self.health.is_dead.subscribe();
+                Some(async move { drop(is_dead.wait_for(|is_dead| *is_dead).await) }.boxed())
+            }
+            Origin::Crate | Origin::User => None,
+        }
     }
 
     /// Returns the body of the request if nobody has read of it: then etcd cannot have acted on it.
@@ -80,8 +102,10 @@ impl Exchange {
     }
 }
 
-fn moved() -> Status {
-    Status::unavailable("the member has stopped serving: another one takes over")
+/// Returns the header of the reply that begins with `data`. It is the first field of each of etcd's replies.
+fn header_of(data: &[u8]) -> Option<PbResponseHeader> {
+    const FIRST_FIELD: u8 = 0x0a;
+    PbResponseHeader::decode_length_delimited(data.get(PREFIX..)?.strip_prefix(&[FIRST_FIELD])?).ok()
 }
 
 impl http_body::Body for Outgoing {
@@ -110,6 +134,11 @@ impl Incoming {
         if kind == RequestKind::Renewal && !self.has_begun {
             first_reply::note(data);
         }
+        if !self.has_begun
+            && let Some(header) = header_of(data)
+        {
+            self.exchange.health.read_header(&header);
+        }
         self.has_begun = true;
         self.exchange.health.hear(kind);
     }
@@ -125,7 +154,7 @@ impl http_body::Body for Incoming {
             ready!(moving.poll_unpin(cx));
             self.moved = None;
             self.body = Body::empty();
-            return Poll::Ready(Some(Err(moved())));
+            return Poll::Ready(Some(Err(abandoned())));
         };
         if let Some(Ok(frame)) = &frame {
             if let Some(data) = frame.data_ref() {

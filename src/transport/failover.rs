@@ -1,8 +1,9 @@
 //! What becomes of the link in use when its member fails.
 //!
 //! 1. The link stays in use if its member serves the overdue kinds before another member does: it was only slow.
-//! 2. If another member serves them first, and much faster, that one takes over, also the watches.
+//! 2. If another member does clearly better, that one takes over the crate's requests and watches.
 //! 3. If nobody serves them, moving does not help. The link stays in use as long as its member answers anything.
+//! 4. The user's streams stay where they are. They end when their member is dead: it fails a check that the new one passes.
 
 use std::sync::Arc;
 
@@ -12,33 +13,31 @@ use tonic::Status;
 use super::link::Link;
 use super::request_kind::RequestKind;
 use super::route::Route;
-use super::search::{Best, search};
+use super::search::search;
+use super::times::SILENCE_THRESHOLD;
 use super::warnings;
+
+/// A connection that receives so many bytes during a check is busy with a large reply.
+const BUSY_BYTES: usize = 4_096;
 
 impl Route {
     /// Returns the link to use from now on. `old` is the one in use so far.
     pub(super) async fn find(&self, given: &Arc<[String]>, old: Option<&Link>) -> Result<Link, Status> {
-        let Some(old) = old else {
-            let (Best::Serves(link) | Best::Reads(link)) = search(self, given, None, &[]).await?;
-            return Ok(link);
-        };
+        let Some(old) = old else { return search(self, given, None).await };
         let begun = Instant::now();
         let overdue = old.health.unanswered().overdue(begun);
-        let is_alive = || !old.health.is_over() && old.health.unanswered().has_answered_since(begun);
         // A connection that has ended says nothing about the kinds that were on their way.
-        let failing = if old.health.is_over() { &[][..] } else { &overdue };
-        let link = match search(self, given, Some(old), failing).await {
-            Ok(Best::Serves(link)) => link,
-            Ok(Best::Reads(link)) => put_up_with(link),
-            Err(_) if is_alive() => put_up_with(old.clone()),
-            Err(status) => {
-                if old.health.is_over() {
-                    old.health.refuse(RequestKind::Read, &status);
-                }
-                complain(old);
-                return Err(status);
-            }
+        self.members.note_failure(old.at, if old.health.is_over() { &[] } else { &overdue });
+        let found = tokio::select! {
+            biased;
+            () = old.health.until_fit() => Ok(old.clone()),
+            found = search(self, given, Some(old)) => found,
         };
+        let link = match found {
+            Ok(link) => link,
+            Err(status) => return stay(old, status, begun),
+        };
+        self.members.note_success(link.at);
         if !link.is(old) && !overdue.is_empty() {
             replace(old);
         }
@@ -46,10 +45,32 @@ impl Route {
     }
 }
 
-fn put_up_with(link: Link) -> Link {
-    link.health.unanswered().excuse(Instant::now());
-    complain(&link);
-    link
+/// Returns `old` if its member has answered anything in the search that was `begun` then, and has failed with `status`.
+fn stay(old: &Link, status: Status, begun: Instant) -> Result<Link, Status> {
+    if old.health.is_over() {
+        old.health.refuse(RequestKind::Read, &status);
+    }
+    let is_alive = !old.health.is_over() && old.health.unanswered().has_answered_since(begun);
+    if is_alive {
+        old.health.unanswered().excuse(Instant::now());
+    }
+    complain(old);
+    if is_alive { Ok(old.clone()) } else { Err(status) }
+}
+
+/// Returns whether the member behind `old` cannot serve streams, although that behind `new` can.
+pub(super) async fn is_dead(old: &Link, new: &Link) -> bool {
+    // During an election, no member can.
+    if new.check(&[RequestKind::Read]).await.is_err() {
+        return false;
+    }
+    old.keep_token(new.token().as_ref());
+    let before = old.health.unanswered().received();
+    // A member that serves no read applies no writes, and so its watches are silent.
+    let kinds = [RequestKind::Read, RequestKind::Watch, RequestKind::Renewal];
+    let is_worse = old.is_worse(new, &kinds, SILENCE_THRESHOLD).await.unwrap_or(false);
+    // After a GOAWAY, a connection takes no check, but serves its streams.
+    is_worse && !old.health.is_over() && old.health.unanswered().received().wrapping_sub(before) < BUSY_BYTES
 }
 
 fn complain(link: &Link) {

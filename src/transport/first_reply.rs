@@ -26,8 +26,3 @@ pub(super) fn note(data: &[u8]) {
     let Some(message) = rest.get(..u32::from_be_bytes([a, b, c, d]) as usize) else { return };
     let _ = FIRST_REPLY.try_with(|first| first.set(PbLeaseKeepAliveResponse::decode(message).ok()));
 }
-
-/// Returns whether the present task opens a renewal stream of a session, and not one of the user's.
-pub(super) fn is_awaited() -> bool {
-    FIRST_REPLY.try_with(|_| ()).is_ok()
-}

@@ -1,16 +1,19 @@
 //! Whether the member behind a connection still serves. [`Unanswered`] has the rule; this applies it as time passes.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
-use tokio::sync::Notify;
+use etcd_client::proto::PbResponseHeader;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use super::caller::Spread;
 use super::request_kind::RequestKind;
 use super::status_class::StatusClass;
-use super::unanswered::{SILENCE, Unanswered};
+use super::times::SILENCE_THRESHOLD;
+use super::unanswered::Unanswered;
 use super::warnings;
 use crate::error::explain;
 use crate::sync::lock;
@@ -24,11 +27,47 @@ pub(super) struct LinkHealth {
     /// A wait for an answer has begun.
     asked: Notify,
     answered: Notify,
-    /// Another member serves what this one has failed to. The watches on this connection end.
+    /// Another member serves what this one has failed to.
     pub(super) replaced: CancellationToken,
+    /// Each stream of the user's has a receiver, and ends when this is true.
+    pub(super) is_dead: watch::Sender<bool>,
+    /// The newest term of Raft in a reply, or 0.
+    term: watch::Sender<u64>,
+    /// The id of the member in the last reply, or 0.
+    member: AtomicU64,
+    pub(super) spread: Spread,
 }
 
 impl LinkHealth {
+    pub(super) fn new(spread: Spread) -> Self {
+        Self { spread, ..Self::default() }
+    }
+
+    /// Notes who has answered, and in which term.
+    pub(super) fn read_header(&self, header: &PbResponseHeader) {
+        let last = self.member.swap(header.member_id, Relaxed);
+        if last != 0 && header.member_id != 0 && last != header.member_id {
+            self.spread.note();
+        }
+        self.term.send_if_modified(|term| {
+            let is_election = *term != 0 && *term < header.raft_term;
+            *term = header.raft_term.max(*term);
+            is_election
+        });
+    }
+
+    /// Completes when a request that leaves now is probably lost: its member is replaced, or etcd has another leader. A follower
+    /// says nothing if the leader dies to which it has passed a request.
+    pub(super) async fn until_lost(&self) {
+        let sent = Instant::now();
+        let elected = async {
+            let _ = self.term.subscribe().changed().await;
+            // The election may have been long ago.
+            sleep_until(sent + SILENCE_THRESHOLD).await;
+        };
+        self.replaced.run_until_cancelled(elected).await;
+    }
+
     /// Notes that a message leaves.
     pub(super) fn ask(&self, kind: RequestKind) {
         let begins_wait = self.unanswered().ask(kind, Instant::now());
@@ -87,7 +126,7 @@ impl LinkHealth {
                 None => self.asked.notified().await,
                 Some(due) if due <= now => return,
                 // Another kind may be asked for meanwhile, and be due earlier.
-                Some(due) => sleep_until(due.min(now + SILENCE)).await,
+                Some(due) => sleep_until(due.min(now + SILENCE_THRESHOLD)).await,
             }
         }
     }
@@ -104,7 +143,7 @@ impl LinkHealth {
 
     /// Completes when the connection may only be slow: something is overdue, and nothing of that was refused.
     pub(super) async fn until_only_silent(&self) {
-        self.until(|| !self.is_over() && self.unanswered().silent_since(Instant::now()).is_some()).await;
+        self.until(|| !self.is_over() && self.unanswered().is_only_silent(Instant::now())).await;
     }
 
     async fn until(&self, holds: impl Fn() -> bool) {

@@ -17,6 +17,9 @@ use tonic::{Status, body::Body};
 /// The header in which clients send their token.
 pub(super) const TOKEN: &str = "token";
 
+/// The path of a login.
+pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+
 const STALE: &str = "etcdserver: invalid auth token";
 
 #[derive(Default)]
@@ -39,7 +42,7 @@ pub(super) enum Credentials {
 
 impl Login {
     pub(super) fn prepare(&self, request: &mut Parts) -> Credentials {
-        if request.uri.path() == "/etcdserverpb.Auth/Authenticate" {
+        if request.uri.path() == AUTHENTICATE {
             return Credentials::Login;
         }
         if request.headers.get(TOKEN).is_none_or(|token| !token.is_empty()) {

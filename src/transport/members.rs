@@ -59,8 +59,8 @@ impl KnownMembers {
     }
 
     /// Returns what the member at `at` has failed to serve lately.
-    pub(super) fn failed_kinds(&self, at: SocketAddr) -> BTreeSet<RequestKind> {
-        self.failed().get(&at).map(|failure| failure.kinds.clone()).unwrap_or_default()
+    pub(super) fn failed_kinds(&self, at: SocketAddr) -> Vec<RequestKind> {
+        self.failed().get(&at).map(|failure| failure.kinds.iter().copied().collect()).unwrap_or_default()
     }
 
     /// The lowest rank is asked first. Equals are asked in a random order, so that clients spread over the members.
@@ -102,6 +102,11 @@ impl KnownMembers {
         lock(&self.told).clone()
     }
 
+    /// Returns whether the client is known to have reached a member at that member's own address.
+    pub(super) fn is_direct(&self) -> bool {
+        lock(&self.told).as_ref().is_some_and(|told| !told.endpoints.is_empty())
+    }
+
     pub(super) fn remember_lease(&self, lease: LeaseMark) {
         *lock(&self.lease) = Some(lease);
     }
@@ -129,11 +134,6 @@ async fn is_direct(list: &MemberListResponse, link: &Link, names: &Names) -> boo
 }
 
 impl Told {
-    /// Whether the client has reached a member at that member's own address.
-    pub(super) fn is_direct(&self) -> bool {
-        !self.endpoints.is_empty()
-    }
-
     /// Whether an advertised address can be that of a member. Many members advertise `localhost`, the default, or
     /// `0.0.0.0`: from another machine, these lead to whatever listens there.
     pub(super) fn can_be_at(&self, address: IpAddr) -> bool {

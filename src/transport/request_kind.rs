@@ -6,16 +6,16 @@
 use prost::Message;
 
 /// gRPC puts five bytes before each message.
-const PREFIX: usize = 5;
+pub(super) const PREFIX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RequestKind {
     Read,
+    /// All that goes through the log of Raft, also grants and logins.
     Write,
     Watch,
     Renewal,
-    Grant,
-    /// Logins, and what users send through the session's client. Some of these wait for long, so a read decides.
+    /// What else users send through the session's client. Some of these wait for long, so a read decides.
     Other,
 }
 
@@ -40,10 +40,10 @@ impl RequestKind {
         match path.strip_prefix("/etcdserverpb.").unwrap_or_default() {
             "KV/Range" => Self::Read,
             "KV/Txn" if only_reads(body) => Self::Read,
-            "KV/Txn" | "KV/Put" | "KV/DeleteRange" | "Lease/LeaseRevoke" => Self::Write,
+            "KV/Txn" | "KV/Put" | "KV/DeleteRange" => Self::Write,
+            "Lease/LeaseGrant" | "Lease/LeaseRevoke" | "Auth/Authenticate" => Self::Write,
             "Watch/Watch" => Self::Watch,
             "Lease/LeaseKeepAlive" => Self::Renewal,
-            "Lease/LeaseGrant" => Self::Grant,
             _ => Self::Other,
         }
     }
@@ -59,7 +59,6 @@ impl RequestKind {
             Self::Write => "writes",
             Self::Watch => "watches",
             Self::Renewal => "renewals",
-            Self::Grant => "grants of leases",
             Self::Other => "requests",
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::caller::Spread;
 use super::endpoint_list::EndpointList;
 use super::link::Link;
 use super::login::Login;
@@ -19,6 +20,7 @@ pub(super) struct Route {
     pub(super) members: KnownMembers,
     pub(super) login: Login,
     pub(super) names: Names,
+    pub(super) spread: Spread,
 }
 
 impl Route {
@@ -30,6 +32,7 @@ impl Route {
             members: KnownMembers::default(),
             login: Login::default(),
             names: Names::new(lookup),
+            spread: Spread::default(),
         }
     }
 

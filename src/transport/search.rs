@@ -2,13 +2,13 @@
 //!
 //! 1. Names are resolved anew, all at the same time. The members are asked one after the other, the next one without
 //!    waiting long for the one before. The link in use so far is asked first.
-//! 2. The first member wins that serves a read, the kinds that are overdue, and those that it has failed itself lately. If
-//!    the member in use is only silent, the winner has to be three times as fast.
-//! 3. If nobody does, a member that serves a read is the best there is: that of the link in use before others.
-//! 4. An address that may stand for several members is dialled again while it is silent.
-//! 5. What others have told takes part only if no given endpoint serves: the addresses that the members advertise, and the
+//! 2. The first member wins that serves a read, and does clearly better than the member in use.
+//! 3. The search fails when each address has failed once. Until then it dials again where it has no connection, and where an
+//!    address may stand for several members.
+//! 4. What others have told takes part after the given endpoints: the addresses that the members advertise, and the
 //!    earlier addresses of a name that cannot be resolved. There, etcd has to [prove](super::proof) that it is the same.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,38 +16,23 @@ use std::time::Duration;
 use etcd_client::ConnectOptions;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use http::Uri;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use super::dial::{Dial, Redials};
+use super::dial::{Dial, Dials};
 use super::last_good::{Earlier, Outcome};
 use super::link::{Link, blame_port, unreachable};
 use super::members::Told;
 use super::proof::Marks;
-use super::request_kind::RequestKind;
 use super::route::Route;
 use super::settings::build_each;
 use super::status_class::StatusClass;
+use super::times::{HEAD_START, RETRY_INTERVAL};
+use crate::error::shows_wrong_setting;
 
-/// A member is asked alone for this long, then the next one as well.
-const STAGGER: Duration = Duration::from_millis(150);
-
-/// If no given endpoint serves for this long, others are asked, too.
-const LAST_RESORT: Duration = Duration::from_secs(1);
-
-/// When a member has served a read, the search for a better one goes on for this long, and for four times what that read took.
-const SETTLE: Duration = Duration::from_secs(2);
-
-/// The best member that a search has found.
-pub(super) enum Best {
-    /// It serves all that it was asked.
-    Serves(Link),
-    /// It serves a read, but not all the rest.
-    Reads(Link),
-}
+/// How long the given endpoints are asked alone, unless a member is in use and has failed.
+const GIVEN_HEAD_START: Duration = Duration::from_secs(1);
 
 /// Who says that a member is at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,155 +43,127 @@ enum Source {
     Told,
 }
 
-struct Candidate {
-    at: SocketAddr,
-    endpoint: Endpoint,
-    source: Source,
-}
-
 type Resolved = (Endpoint, Source, Result<Outcome<Vec<SocketAddr>>, Arc<std::io::Error>>);
 
-type Trial<'a> = BoxFuture<'a, Result<Link, Status>>;
+type Attempts<'a> = FuturesUnordered<BoxFuture<'a, Result<Link, Status>>>;
 
 struct Search<'a> {
-    route: &'a Route,
+    dials: &'a Dials<'a>,
     options: &'a ConnectOptions,
     told: Option<Told>,
     marks: Option<Marks>,
-    old: Option<&'a Link>,
-    overdue: &'a [RequestKind],
     names: FuturesUnordered<BoxFuture<'a, Resolved>>,
-    /// Who takes part.
-    stage: Source,
-    candidates: Vec<Candidate>,
-    /// Those who do not take part yet.
-    reserve: Vec<Candidate>,
-    /// Where a member was asked without proof. To ask there again adds nothing.
-    dialled: Vec<(SocketAddr, Uri)>,
-    trials: FuturesUnordered<Trial<'a>>,
-    redials: Redials<'a>,
-    /// Gets each link that has served a read.
-    readable: mpsc::UnboundedSender<Link>,
-    /// The best of these.
-    fallback: Option<Link>,
+    candidates: Vec<Dial>,
+    dialled: VecDeque<Arc<Dial>>,
+    first_attempts: Attempts<'a>,
+    /// The search does not wait for these.
+    further_attempts: Attempts<'a>,
     errors: Vec<Status>,
 }
 
-/// Searches among the `given` endpoints. `old` is the link in use so far, and `overdue` is what fails there.
-pub(super) async fn search(
-    route: &Route,
-    given: &Arc<[String]>,
-    old: Option<&Link>,
-    overdue: &[RequestKind],
-) -> Result<Best, Status> {
-    let recovery = old.filter(|old| !old.health.is_over()).map(|old| recover(old, overdue).shared());
+/// Searches among the `given` endpoints. `old` is the link in use so far.
+pub(super) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Link>) -> Result<Link, Status> {
+    let dials = &Dials::new(route, old);
+    let recovery = dials.in_use().map(|old| dials.recover(old).shared());
     // One late answer is no reason to read settings and names again.
     if let Some(recovery) = recovery.clone()
-        && let Ok(Ok(old)) = timeout(STAGGER, recovery).await
+        && let Ok(Ok(old)) = timeout(HEAD_START, recovery).await
     {
-        return Ok(Best::Serves(old));
+        return Ok(old);
     }
     let valid = route.settings.read().await.map_err(unreachable)?;
-    let (readable, reads) = mpsc::unbounded_channel();
     let mut search = Search {
-        route,
+        dials,
         options: &valid.options,
         told: route.members.told(),
         marks: route.members.marks(),
-        old,
-        overdue,
         names: FuturesUnordered::new(),
-        stage: Source::Given,
         candidates: Vec::new(),
-        reserve: Vec::new(),
-        dialled: Vec::new(),
-        trials: recovery.map(FutureExt::boxed).into_iter().collect(),
-        redials: Redials::default(),
-        readable,
-        fallback: None,
+        dialled: VecDeque::new(),
+        first_attempts: Attempts::new(),
+        further_attempts: Attempts::new(),
         errors: Vec::new(),
     };
+    if let Some(recovery) = recovery {
+        search.first_attempts.push(recovery.clone().boxed());
+        search.further_attempts.push(recovery.then(|outcome| keep_checking(dials, outcome)).boxed());
+    }
     for endpoint in route.settings.endpoints(given, &valid) {
         search.resolve(endpoint, Source::Given);
     }
-    if let Some(old) = old {
-        route.members.note_failure(old.at, overdue);
-        search.try_read(old);
-    }
-    let best = search.run(reads).await?;
-    if let Best::Serves(link) = &best {
-        route.members.note_success(link.at);
-    }
-    Ok(best)
+    search.run().await
 }
 
-/// Returns the old link when its member has answered the overdue requests, or others of their kinds.
-async fn recover(old: &Link, overdue: &[RequestKind]) -> Result<Link, Status> {
-    tokio::select! {
-        biased;
-        () = old.health.until_fit() => {}
-        served = old.serve(overdue) => served?,
+/// Goes on checking the link in use, while the search waits for a member that hangs.
+async fn keep_checking(dials: &Dials<'_>, mut outcome: Result<Link, Status>) -> Result<Link, Status> {
+    while outcome.is_err()
+        && let Some(old) = dials.in_use()
+    {
+        dials.next_turn().await;
+        outcome = dials.recover(old).await;
     }
-    Ok(old.clone())
+    outcome
 }
 
 impl<'a> Search<'a> {
-    async fn run(mut self, mut reads: mpsc::UnboundedReceiver<Link>) -> Result<Best, Status> {
+    async fn run(mut self) -> Result<Link, Status> {
         let begun = Instant::now();
-        let mut next = begun + STAGGER;
-        if self.old.is_some_and(Link::has_no_leader) {
-            // All clients learn at the same time that there is no leader, and most are soon served where they are.
-            next = begun + Duration::from_millis(fastrand::u64(200..1_500));
-        }
-        let mut resort = Some(begun + LAST_RESORT);
-        let mut settle = None;
-        loop {
+        let mut next_dial = begun + HEAD_START;
+        let mut others_at = Some(if self.dials.in_use().is_some() { begun } else { begun + GIVEN_HEAD_START });
+        // Each redial makes it longer by a third. That makes seven connections in the 5 s of a request: if one of three members
+        // behind a balancer hangs, all of them reach it once in 2,187 times.
+        let mut redial_pause = RETRY_INTERVAL.max(self.dials.head_start() / 4);
+        let mut next_redial = begun + redial_pause;
+        while !self.is_at_the_end() {
             tokio::select! {
                 biased;
-                Some(outcome) = self.trials.next() => match outcome {
-                    Ok(link) => return Ok(Best::Serves(link)),
+                Some(outcome) = self.first_attempts.next() => match outcome {
+                    Ok(link) => return Ok(link),
                     Err(status) => {
                         self.errors.push(status);
-                        next = Instant::now();
+                        next_dial = Instant::now();
                     }
                 },
-                link = self.redials.winner() => return Ok(Best::Serves(link)),
-                Some(link) = reads.recv() => {
-                    settle.get_or_insert(Instant::now() + SETTLE + 4 * begun.elapsed());
-                    self.fall_back_on(link);
-                }
+                Some(outcome) = self.further_attempts.next() => if outcome.is_ok() {
+                    return outcome;
+                },
                 Some(resolved) = self.names.next() => {
                     self.add(resolved);
-                    if self.names.is_empty() && self.trials.is_empty() {
-                        next = Instant::now();
+                    if self.names.is_empty() && self.dialled.is_empty() {
+                        next_dial = Instant::now();
                     }
                 }
-                () = sleep_until(next), if !self.candidates.is_empty() => {
-                    self.ask_next();
-                    next = Instant::now() + STAGGER;
+                () = sleep_until(others_at.unwrap_or(begun)), if others_at.is_some() => {
+                    others_at = None;
+                    self.add_advertised();
                 }
-                () = sleep_until(resort.unwrap_or(begun)), if resort.is_some() => {
-                    resort = None;
-                    self.ask_others();
+                () = sleep_until(next_dial), if !self.candidates.is_empty() => {
+                    self.dial_next();
+                    next_dial = Instant::now() + self.dials.head_start();
+                    next_redial = Instant::now() + redial_pause;
                 }
-                () = sleep_until(settle.unwrap_or(begun)), if settle.is_some() => break,
+                () = sleep_until(next_redial) => {
+                    if let Some(dial) = self.dials.next_redial(&mut self.dialled) {
+                        self.further_attempts.push(self.attempt(dial));
+                        redial_pause += redial_pause / 3;
+                    }
+                    next_redial = Instant::now() + redial_pause;
+                }
             }
-            if self.is_at_the_end() && resort.take().is_some() {
-                self.ask_others();
-            }
-            if self.is_at_the_end() && reads.is_empty() {
-                break;
+            if self.is_at_the_end() && others_at.is_some() {
+                others_at = None;
+                self.add_advertised();
             }
         }
-        self.fallback.take().map(Best::Reads).ok_or_else(|| self.error())
+        Err(self.error())
     }
 
     fn is_at_the_end(&self) -> bool {
-        self.names.is_empty() && self.candidates.is_empty() && self.trials.is_empty()
+        self.names.is_empty() && self.candidates.is_empty() && self.first_attempts.is_empty()
     }
 
     fn resolve(&mut self, endpoint: Endpoint, source: Source) {
-        let names = &self.route.names;
+        let names = &self.dials.route.names;
         let earlier = if self.marks.is_some() { Earlier::Usable } else { Earlier::Useless };
         let resolved = async move {
             let found = names.resolve(endpoint.uri(), earlier).await;
@@ -222,106 +179,57 @@ impl<'a> Search<'a> {
             Err(error) => return self.errors.push(unreachable(error)),
         };
         let can_be_at = |at: &SocketAddr| self.told.as_ref().is_some_and(|told| told.can_be_at(at.ip()));
-        for at in found.into_iter().filter(|at| source == Source::Given || can_be_at(at)) {
-            let candidate = Candidate { at, endpoint: endpoint.clone(), source };
-            match (source, self.stage) {
-                (Source::Told, Source::Given) => self.reserve.push(candidate),
-                (Source::Given, _) | (_, Source::Told) => self.candidates.push(candidate),
-            }
-        }
-    }
-
-    /// Finds out whether the old link is at least as good as one that serves only reads.
-    fn try_read(&mut self, old: &'a Link) {
-        if old.health.is_over() || self.overdue.contains(&RequestKind::Read) {
-            return;
-        }
-        let readable = self.readable.clone();
-        let trial = async move {
-            old.serve(&[RequestKind::Read]).await?;
-            let _ = readable.send(old.clone());
-            Err(unreachable("it serves only some kinds of request"))
-        };
-        self.trials.push(trial.boxed());
-    }
-
-    fn fall_back_on(&mut self, link: Link) {
-        if self.fallback.is_none() || self.old.is_some_and(|old| old.is(&link)) {
-            self.fallback = Some(link);
-        }
-    }
-
-    fn ask_next(&mut self) {
-        let members = &self.route.members;
-        let rank = |candidate: &Candidate| (candidate.source == Source::Told, members.rank(candidate.at));
-        let ranked = self.candidates.iter().enumerate().min_by_key(|(_, candidate)| rank(candidate));
-        let Some((best, _)) = ranked else { return };
-        let Candidate { at, endpoint, source } = self.candidates.swap_remove(best);
-        let place = (at, endpoint.uri().clone());
-        if self.dialled.contains(&place) {
-            return self.ask_next();
-        }
-        if source == Source::Given {
-            self.dialled.push(place);
-        }
-        let mut kinds = members.failed_kinds(at);
-        kinds.extend(self.overdue);
-        kinds.retain(|kind| !matches!(kind, RequestKind::Read | RequestKind::Other));
         let marks = || self.marks.clone().expect("nothing that was told takes part without them");
-        let alive = self.old.filter(|old| !old.health.is_over());
-        let dial = Arc::new(Dial {
-            at,
-            endpoint,
-            options: self.options,
-            marks: (source == Source::Told).then(marks),
-            kinds: kinds.into_iter().collect(),
-            rival: alive.and_then(|old| old.health.unanswered().silent_since(Instant::now())),
-            token: self.old.and_then(Link::token),
-            readable: self.readable.clone(),
-        });
-        // A member that is frozen accepts connections, and has to end them all when it goes on.
-        let delay = Duration::from_millis(if self.may_be_frozen(at) { fastrand::u64(500..1_000) } else { 0 });
-        let may_be_balanced = !self.told.as_ref().is_some_and(Told::is_direct);
-        if may_be_balanced {
-            self.redials.add(&dial, Instant::now() + delay);
+        for at in found.into_iter().filter(|at| source == Source::Given || can_be_at(at)) {
+            self.candidates.push(Dial { at, endpoint: endpoint.clone(), marks: (source == Source::Told).then(marks) });
         }
-        let trial = async move {
-            if !delay.is_zero() {
-                sleep(delay).await;
-            }
-            let outcome = dial.run().await;
-            if outcome.is_err() {
-                members.note_failure(at, &[]);
-            }
-            outcome.map_err(|status| blame_port(status, dial.endpoint.uri()))
-        };
-        self.trials.push(trial.boxed());
     }
 
-    /// Returns whether the old link leads to `at`, and is silent.
-    fn may_be_frozen(&self, at: SocketAddr) -> bool {
-        let is_silent = |old: &Link| !old.health.is_over() && !old.has_no_leader() && self.fallback.is_none();
-        self.old.is_some_and(|old| old.at == at && is_silent(old))
-    }
-
-    /// Adds what others have told, unless nobody there could prove anything.
-    fn ask_others(&mut self) {
+    /// Adds the addresses that the members advertise, unless nobody there could prove anything.
+    fn add_advertised(&mut self) {
         let (Some(told), Some(_)) = (&self.told, &self.marks) else { return };
-        let advertised = build_each(&told.endpoints, self.options);
-        self.stage = Source::Told;
-        self.candidates.append(&mut self.reserve);
-        for endpoint in advertised {
+        for endpoint in build_each(&told.endpoints, self.options) {
             self.resolve(endpoint, Source::Told);
         }
     }
 
-    /// The most telling error: that of a member that answers, before that of a connection.
+    fn dial_next(&mut self) {
+        let members = &self.dials.route.members;
+        let is_in_use = |dial: &Dial| self.dials.in_use().is_some_and(|old| old.at == dial.at);
+        let rank = |dial: &Dial| (is_in_use(dial), dial.marks.is_some(), members.rank(dial.at));
+        while let Some((best, _)) = self.candidates.iter().enumerate().min_by_key(|(_, dial)| rank(dial)) {
+            let dial = Arc::new(self.candidates.swap_remove(best));
+            let is_same = |earlier: &Dial| earlier.at == dial.at && earlier.endpoint.uri() == dial.endpoint.uri();
+            if self.dialled.iter().any(|earlier| is_same(earlier) && earlier.marks.is_none()) {
+                continue;
+            }
+            self.dialled.push_back(dial.clone());
+            if !self.dials.is_connected_to(dial.at) {
+                return self.first_attempts.push(self.attempt(dial));
+            }
+        }
+    }
+
+    fn attempt(&self, dial: Arc<Dial>) -> BoxFuture<'a, Result<Link, Status>> {
+        let Self { dials, options, .. } = *self;
+        let attempt = async move {
+            let outcome = dials.run(&dial, options).await;
+            if outcome.is_err() {
+                dials.route.members.note_failure(dial.at, &[]);
+            }
+            outcome.map_err(|status| blame_port(status, dial.endpoint.uri()))
+        };
+        attempt.boxed()
+    }
+
+    /// The most telling error. A member that answers shows that the settings are right.
     fn error(self) -> Status {
         let rank = |status: &Status| match StatusClass::of(status) {
             StatusClass::Unavailable | StatusClass::Serves => 0,
-            StatusClass::Broken => 1,
-            StatusClass::Refuses => 2,
-            StatusClass::Foreign => 3,
+            StatusClass::Broken if shows_wrong_setting(status) => 1,
+            StatusClass::Broken => 2,
+            StatusClass::Refuses => 3,
+            StatusClass::Foreign => 4,
         };
         let found = self.errors.into_iter().min_by_key(rank);
         found.unwrap_or_else(|| unreachable("the endpoints have no address"))

@@ -2,8 +2,8 @@
 //!
 //! 1. A kind is *overdue* if the member has refused it, or if it has answered none of that kind for half a second after it
 //!    was asked. Only an answer to the same kind ends that.
-//! 2. If the member has lately been slow with any kind, it gets three times as long in addition. So a slow etcd or a slow link
-//!    causes one search, and not one for each request.
+//! 2. A slow answer earns the member three times as long for the next ones, so that a slow etcd causes few searches. But a member
+//!    that was slow may hang next, which the renewals have to notice. They earn their time apart, by doubling it, up to 2 s.
 //! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So the
 //!    pauses between searches double.
 
@@ -13,18 +13,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::request_kind::RequestKind;
+use super::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 
-/// The least time that a member has for an answer.
-pub(super) const SILENCE: Duration = Duration::from_millis(500);
-
-/// The default time limit of a call. No member earns more patience, and a kind that fails for longer is worth a warning.
-pub(super) const CALL: Duration = Duration::from_secs(5);
+/// With the default TTL, this leaves 3 s to find another member before jeopardy.
+const MOST_RENEWAL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A slow answer counts half as much after this time.
 const HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// The longest pause between two searches for a member that does better.
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
@@ -32,6 +30,11 @@ pub(super) struct Unanswered {
     /// When the last answer to each kind came.
     answers: BTreeMap<RequestKind, Instant>,
     pace: Option<Pace>,
+    renewal_pace: Option<Pace>,
+    /// When the first request left after which no byte has come.
+    silent_since: Option<Instant>,
+    /// How many bytes have come. It wraps around.
+    received: usize,
 }
 
 /// The wait for the next answer to a kind.
@@ -53,10 +56,10 @@ enum WaitStage {
     Reported,
 }
 
-/// The longest that the member has lately kept somebody waiting.
+/// The time for an answer that the member has earned, and when.
 #[derive(Clone, Copy, Debug)]
 struct Pace {
-    waited: Duration,
+    earned: Duration,
     ended: Instant,
 }
 
@@ -70,10 +73,11 @@ pub(super) struct Complaint {
 impl Unanswered {
     /// Notes a request. Returns whether it begins a wait.
     pub(super) fn ask(&mut self, kind: RequestKind, now: Instant) -> bool {
+        self.silent_since.get_or_insert(now);
         if self.waits.contains_key(&kind) {
             return false;
         }
-        let due = now + SILENCE + (3 * self.pace(now)).min(CALL);
+        let due = now + self.patience(kind, now);
         self.waits.insert(kind, AnswerWait { since: now, due, refusal: None, stage: WaitStage::New });
         true
     }
@@ -81,6 +85,7 @@ impl Unanswered {
     /// Notes that the member cannot serve a request.
     pub(super) fn refuse(&mut self, kind: RequestKind, refusal: String, now: Instant) {
         self.ask(kind, now);
+        self.silent_since = None;
         let wait = self.waits.get_mut(&kind).expect("it was just asked for");
         wait.refusal = Some(refusal);
         if wait.stage == WaitStage::New {
@@ -90,10 +95,14 @@ impl Unanswered {
 
     pub(super) fn hear(&mut self, kind: RequestKind, now: Instant) {
         self.answers.insert(kind, now);
-        let Some(AnswerWait { since, refusal: None, .. }) = self.waits.remove(&kind) else { return };
-        let waited = (now - since).min(CALL / 2);
-        if waited > self.pace(now) {
-            self.pace = Some(Pace { waited, ended: now });
+        let Some(AnswerWait { since, due, refusal: None, .. }) = self.waits.remove(&kind) else { return };
+        let (pace, most) = match kind {
+            RequestKind::Renewal => (&mut self.renewal_pace, MOST_RENEWAL_PATIENCE.min(2 * (due - since))),
+            _ => (&mut self.pace, CALL_TIMEOUT),
+        };
+        let earned = most.min(3 * (now - since));
+        if pace.is_none_or(|pace| earned > pace.left(now)) {
+            *pace = Some(Pace { earned, ended: now });
         }
     }
 
@@ -111,7 +120,7 @@ impl Unanswered {
             return None;
         }
         let mut complaint = Complaint { kinds: Vec::new(), refusal: None };
-        for (kind, wait) in self.waits.iter_mut().filter(|(_, wait)| now - wait.since >= CALL) {
+        for (kind, wait) in self.waits.iter_mut().filter(|(_, wait)| now - wait.since >= CALL_TIMEOUT) {
             wait.stage = WaitStage::Reported;
             complaint.kinds.push(*kind);
             complaint.refusal = complaint.refusal.or(wait.refusal.clone());
@@ -144,26 +153,56 @@ impl Unanswered {
         self.waits.values().map(|wait| wait.due).min()
     }
 
-    pub(super) fn is_refused_with(&self, refusal: &str) -> bool {
-        self.waits.values().any(|wait| wait.refusal.as_deref() == Some(refusal))
+    /// Returns the overdue kinds, and reads unless the member has served one `since` then.
+    pub(super) fn doubted(&self, since: Instant, now: Instant) -> Vec<RequestKind> {
+        let mut kinds = self.overdue(now);
+        if !kinds.contains(&RequestKind::Read) && self.answers.get(&RequestKind::Read) < Some(&since) {
+            kinds.push(RequestKind::Read);
+        }
+        kinds
     }
 
-    /// Returns since when the overdue kinds have been waiting, if the member has refused none of them: it may only be slow.
-    pub(super) fn silent_since(&self, now: Instant) -> Option<Instant> {
-        let overdue = || self.waits.values().filter(|wait| wait.due <= now);
-        overdue().map(|wait| wait.since).min().filter(|_| overdue().all(|wait| wait.refusal.is_none()))
+    /// Returns whether the member has refused nothing that is overdue: it may only be slow.
+    pub(super) fn is_only_silent(&self, now: Instant) -> bool {
+        self.waits.values().all(|wait| now < wait.due || wait.refusal.is_none())
     }
 
-    fn pace(&self, now: Instant) -> Duration {
-        let Some(Pace { waited, ended }) = self.pace else { return Duration::ZERO };
-        waited.mul_f64(0.5_f64.powf((now - ended).div_duration_f64(HALF_LIFE)))
+    /// Notes that bytes have come. A member that is slow still acknowledges each request in HTTP/2.
+    pub(super) fn receive(&mut self, bytes: usize) {
+        self.received = self.received.wrapping_add(bytes);
+        self.silent_since = None;
+    }
+
+    pub(super) fn received(&self) -> usize {
+        self.received
+    }
+
+    /// Returns for how long no byte has come after a request.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        now - self.silent_since.unwrap_or(now)
+    }
+
+    /// Returns the least time that the member has for an answer of an overdue kind.
+    pub(super) fn least_patience(&self, now: Instant) -> Duration {
+        self.overdue(now).into_iter().map(|kind| self.patience(kind, now)).min().unwrap_or(SILENCE_THRESHOLD)
+    }
+
+    fn patience(&self, kind: RequestKind, now: Instant) -> Duration {
+        let pace = if kind == RequestKind::Renewal { self.renewal_pace } else { self.pace };
+        pace.map_or(Duration::ZERO, |pace| pace.left(now)).max(SILENCE_THRESHOLD)
+    }
+}
+
+impl Pace {
+    fn left(self, now: Instant) -> Duration {
+        self.earned.mul_f64(0.5_f64.powf((now - self.ended).div_duration_f64(HALF_LIFE)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use RequestKind::{Read, Write};
+    use RequestKind::{Read, Renewal, Write};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -173,9 +212,9 @@ mod tests {
         let begun = Instant::now();
         unanswered.ask(Write, begun);
         unanswered.ask(Read, begun);
-        unanswered.hear(Read, begun + SILENCE / 2);
-        assert_eq!(unanswered.overdue(begun + SILENCE / 2), []);
-        assert_eq!(unanswered.overdue(begun + SILENCE), [Write]);
+        unanswered.hear(Read, begun + SILENCE_THRESHOLD / 2);
+        assert_eq!(unanswered.overdue(begun + SILENCE_THRESHOLD / 2), []);
+        assert_eq!(unanswered.overdue(begun + SILENCE_THRESHOLD), [Write]);
     }
 
     #[test]
@@ -183,27 +222,31 @@ mod tests {
         let mut unanswered = Unanswered::default();
         let begun = Instant::now();
         unanswered.ask(Write, begun);
-        let now = begun + SILENCE;
+        let now = begun + SILENCE_THRESHOLD;
         assert!(!unanswered.admits(Read, now), "the member may be frozen");
         unanswered.hear(Read, now);
         assert!(unanswered.admits(Read, now) && !unanswered.admits(Write, now));
     }
 
     #[test]
-    fn a_slow_answer_earns_patience_for_a_while() {
-        let patience = |takes, later| {
+    fn slow_answers_earn_patience_for_a_while_and_renewals_little() {
+        let patience = |answers: &[RequestKind], later, kind| {
             let mut unanswered = Unanswered::default();
-            let begun = Instant::now();
-            unanswered.ask(Read, begun);
-            unanswered.hear(Read, begun + takes);
-            let now = begun + takes + later;
-            unanswered.ask(Write, now);
-            unanswered.due().unwrap() - now - SILENCE
+            let mut now = Instant::now();
+            for kind in answers {
+                unanswered.ask(*kind, now);
+                now += SECOND;
+                unanswered.hear(*kind, now);
+            }
+            unanswered.ask(kind, now + later);
+            unanswered.due().unwrap() - now - later
         };
-        assert_eq!(patience(SECOND, Duration::ZERO), 3 * SECOND);
-        assert_eq!(patience(SECOND, HALF_LIFE), 3 * SECOND / 2);
-        assert_eq!(patience(100 * SECOND, Duration::ZERO), CALL);
-        assert!(patience(100 * SECOND, 60 * SECOND) < SECOND / 100);
+        assert_eq!(patience(&[Read], Duration::ZERO, Write), 3 * SECOND);
+        assert_eq!(patience(&[Read], HALF_LIFE, Write), 3 * SECOND / 2);
+        assert_eq!(patience(&[Read], 30 * SECOND, Write), SILENCE_THRESHOLD);
+        assert_eq!(patience(&[Read], Duration::ZERO, Renewal), SILENCE_THRESHOLD);
+        assert_eq!(patience(&[Renewal], Duration::ZERO, Renewal), SECOND);
+        assert_eq!(patience(&[Renewal; 9], Duration::ZERO, Renewal), MOST_RENEWAL_PATIENCE);
     }
 
     #[test]

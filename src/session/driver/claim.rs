@@ -129,11 +129,11 @@ impl Claim {
                 (Err(_), Some(place)) if next == until => {
                     return Err(place.status().error.take().map_or(Error::Unknown, |error| *error));
                 }
-                (Err(_), None) => {}
-                (Err(_), Some(place)) => {
+                (Err(_), Some(place)) if self.session.core().budget.caller.can_hedge() => {
                     let core = self.session.core();
                     core.report_under(Some(&place.lease), |running| running.engine.hurry(place.id, &place.key));
                 }
+                (Err(_), _) => {}
             }
         }
     }

@@ -15,11 +15,11 @@ use tokio::time::sleep;
 use super::Lease;
 use super::evidence::{self, DeadLease, Finding, PAUSES};
 use super::file::{LeaseFile, on_disk};
-use crate::client::connect::CALL_LIMIT;
 use crate::client::first_options::is_shortage;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::printable::printable;
+use crate::transport::CALL_TIMEOUT;
 
 pub(crate) struct LeaseDir {
     path: PathBuf,
@@ -36,10 +36,10 @@ impl LeaseDir {
         let unusable = |error| Error::InvalidOption { option: "lease_dir", reason: format!("{path:?}: {error}") };
         // The process may change its working directory.
         let path = path::absolute(path).map_err(unusable)?;
-        let limit = (ttl / 4).min(CALL_LIMIT);
+        let limit = (ttl / 4).min(CALL_TIMEOUT);
         let dir = Arc::new(Self { path, identity: identity.to_owned(), limit, has_warned: AtomicBool::new(false) });
         let checked = dir.clone();
-        match on_disk(CALL_LIMIT, move || checked.check()).await {
+        match on_disk(CALL_TIMEOUT, move || checked.check()).await {
             // A shortage says nothing of the directory. If it lasts, `create` warns.
             Err(error) if !is_shortage(&error) => Err(unusable(error)),
             _ => Ok(dir),
@@ -101,7 +101,7 @@ impl LeaseDir {
     pub(crate) async fn reap(self: Arc<Self>, requests: Requests) {
         let mut failure = None;
         let path = self.path.clone();
-        let mut files = on_disk(CALL_LIMIT, move || evidence::list(&path)).await.unwrap_or_else(|error| {
+        let mut files = on_disk(CALL_TIMEOUT, move || evidence::list(&path)).await.unwrap_or_else(|error| {
             failure = Some(error);
             Vec::new()
         });
@@ -112,7 +112,7 @@ impl LeaseDir {
             let mut dead = Vec::new();
             for file in files {
                 let path = file.clone();
-                match on_disk(CALL_LIMIT, move || evidence::examine(&path)).await {
+                match on_disk(CALL_TIMEOUT, move || evidence::examine(&path)).await {
                     Ok(Finding::Locked) => locked.push(file),
                     Ok(Finding::Dead(lease)) => dead.push((lease, file)),
                     Ok(Finding::Nothing) => {}
@@ -138,5 +138,5 @@ impl LeaseDir {
 async fn revoke(DeadLease { id, identity }: DeadLease, file: PathBuf, requests: &Requests) -> io::Result<()> {
     requests.revoke(id).await.map_err(io::Error::other)?;
     tracing::info!(lease = id, identity = &*printable(&identity), "the lease of a dead process has ended");
-    on_disk(CALL_LIMIT, move || evidence::remove(&file)).await
+    on_disk(CALL_TIMEOUT, move || evidence::remove(&file)).await
 }

@@ -7,7 +7,7 @@
 use std::mem::replace;
 use std::sync::Arc;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::backoff;
 use crate::error::{CallError, Error, Verdict};
@@ -272,7 +272,7 @@ impl KeyWriter {
                     }
                 }
             }
-            sleep(delays.next()).await;
+            core.outage.back_off(&mut delays).await;
         }
     }
 }

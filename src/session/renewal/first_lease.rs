@@ -8,11 +8,12 @@ use tokio::time::{Instant, sleep};
 
 use super::Renewer;
 use crate::backoff;
-use crate::client::connect::{CALL_LIMIT, CONNECT_LIMIT, no_answer};
+use crate::client::connect::no_answer;
 use crate::client::patience::Patience;
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::session::lease::Lease;
 use crate::transport::warnings::Opening;
+use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT};
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
@@ -32,8 +33,8 @@ impl Renewer {
             let permit = PERMITS.acquire().await.expect("it is never closed");
             // Waiting for a permit does not count against etcd's time limit, but it counts against `patience`.
             let started = *begun.get_or_insert_with(|| if patience.is_some() { asked } else { Instant::now() });
-            let connect = patience.unwrap_or(CONNECT_LIMIT);
-            let answer = patience.unwrap_or(CALL_LIMIT);
+            let connect = patience.unwrap_or(CONNECT_TIMEOUT);
+            let answer = patience.unwrap_or(CALL_TIMEOUT);
             let remaining = answer.saturating_sub(started.elapsed()).max(Duration::from_millis(100));
             let error = match self.grant(remaining.min(self.core.call_limit)).await {
                 Ok(lease) => return Ok(lease),

@@ -5,7 +5,8 @@
 //!    proxy's answers all that it was asked.
 //! 2. A reply proves only the TTL that it states. If `grpc-proxy` cannot renew the lease, it states the seconds that remain.
 //! 3. On a client of the user's, etcd-client hides what the first reply of a stream states. That reply then proves nothing, and a
-//!    second renewal follows at once. If that takes long, the session asks etcd how long the lease lives.
+//!    second renewal follows at once. If that takes long, the session asks etcd how long the lease lives. It also does so
+//!    behind a proxy, whose first reply can come too late.
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
 
@@ -26,7 +27,7 @@ use crate::session::health::Health;
 use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_LIMIT};
 use crate::transport::warnings::RenewalFailure;
-use crate::transport::with_first_reply;
+use crate::transport::{Transport, with_first_reply};
 use crate::{backoff, telemetry};
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
@@ -80,6 +81,7 @@ impl Renewals<'_> {
             telemetry::renewal_failed();
             tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
             self.failure.set(why);
+            self.core.outage.begin();
             if renewed {
                 pauses.reset();
             } else if !needs_another(lease, streams.len()) {
@@ -92,6 +94,7 @@ impl Renewals<'_> {
 
     async fn stream(&self) -> StreamEnd {
         let opened = Moment::now();
+        let is_direct = self.requests.transport.as_ref().is_some_and(Transport::is_direct);
         let mut has_answered = false;
         let asking = async {
             sleep(UNPROVEN).await;
@@ -101,7 +104,7 @@ impl Renewals<'_> {
         let end = tokio::select! {
             biased;
             end = self.renew(opened) => end,
-            never = asking => never,
+            never = asking, if !is_direct => never,
         };
         // etcd has answered the question, and not the renewal before it.
         if has_answered && matches!(end, StreamEnd::Broken { renewed: false, .. }) {
@@ -113,7 +116,7 @@ impl Renewals<'_> {
     /// Opens a stream, and renews over it.
     async fn renew(&self, opened: Moment) -> StreamEnd {
         let mut client = self.requests.client.lease_client();
-        let opening = with_first_reply(client.keep_alive(self.lease.id));
+        let opening = with_first_reply(self.requests.budget.caller.repeats(client.keep_alive(self.lease.id)));
         let ((renewals, replies), first) = match timeout(times::patience(self.lease.ttl), opening).await {
             Err(_) => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
             Ok((Err(error), _)) => return self.broken(error, false).await,
@@ -191,6 +194,7 @@ impl Renewals<'_> {
         } else {
             telemetry::renewed(Moment::now().since(sent), self.lease.deadline().remaining());
             self.failure.clear();
+            self.core.outage.end();
         }
         self.lives(sent, stated, reply.header.map_or(0, |header| header.revision));
     }

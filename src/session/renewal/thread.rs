@@ -95,7 +95,7 @@ impl Isolation {
             }
         };
         let mut requests = Requests::new(connected, core.call_limit);
-        requests.budget = core.budget.clone();
+        requests.outage = core.outage.clone();
         let renewer = Renewer { core, requests };
         let lease = renewer.first_grant(patience).await?;
         Ok((renewer, lease))

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::ids::Ids;
 use super::{QueuedWatch, Scope, Sending, WatchTable, Watches};
@@ -72,13 +72,12 @@ async fn keep(core: &Arc<Core>) {
                 if opened.elapsed() > backoff::LASTING || epoch.is_over() {
                     delays.reset();
                 }
-                sleep(delays.next()).await;
-                token.renew_after(core, &why).await;
+                token.recover(core, &why, &mut delays).await;
             }
             Err(why) => {
                 core.watches.broken();
                 tracing::debug!(why = &*printable(&why), "no watch stream");
-                sleep(delays.next()).await;
+                core.outage.back_off(&mut delays).await;
             }
         }
     }

@@ -23,7 +23,7 @@ use super::server::Server;
 use crate::error::unsent;
 
 /// The time limit of a call.
-const CALL_LIMIT: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a stream survives silence.
 const SILENCE_LIMIT: Duration = Duration::from_secs(7);
@@ -40,7 +40,7 @@ pub(super) type Replies<T> = Chain<Once<Result<T, Status>>, UnboundedReceiverStr
 
 /// A stream is open when its first reply arrives: etcd sends the headers with it.
 async fn first_reply<T>(mut replies: UnboundedReceiver<Result<T, Status>>) -> Result<Replies<T>, Status> {
-    match timeout(CALL_LIMIT, replies.recv()).await {
+    match timeout(CALL_TIMEOUT, replies.recv()).await {
         Ok(Some(first)) => Ok(once(Ok(first?)).chain(UnboundedReceiverStream::new(replies))),
         Ok(None) => Err(broken()),
         Err(_) => Err(late()),
@@ -72,7 +72,7 @@ impl FakeLine {
             }
             instead.map_or(reply, Err)
         };
-        timeout(CALL_LIMIT, answered).await.unwrap_or_else(|_| Err(late()))
+        timeout(CALL_TIMEOUT, answered).await.unwrap_or_else(|_| Err(late()))
     }
 
     /// A call reaches a server that runs, and meets the fault that waits for it. Returns what the client will get in

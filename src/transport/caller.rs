@@ -1,0 +1,60 @@
+//! Tells the crate's own requests from the user's. They share a client, but the crate repeats its own if they fail.
+//!
+//! etcd-client calls its channel in the task of the caller. So this also works on a client that the user has got from
+//! `connect_client`, and has given to a session.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use tokio::task::futures::TaskLocalFuture;
+
+tokio::task_local! {
+    static CALLER: Caller;
+}
+
+/// A session or a viewer, and what its requests have shown of its client.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Caller {
+    /// Set when a request reaches the transport.
+    spread: Arc<OnceLock<Spread>>,
+}
+
+/// Whether a proxy may give each request of one connection to another member.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Spread(Arc<AtomicBool>);
+
+impl Caller {
+    /// Lets the transport end `request` early if it is probably lost.
+    pub(crate) fn repeats<F: Future>(&self, request: F) -> TaskLocalFuture<Self, F> {
+        CALLER.scope(self.clone(), request)
+    }
+
+    /// Returns whether a copy of a request may reach another member. Otherwise it only adds to the load of the same one.
+    pub(crate) fn can_hedge(&self) -> bool {
+        self.spread.get().is_none_or(Spread::is_seen)
+    }
+}
+
+impl Spread {
+    pub(super) fn note(&self) {
+        self.0.store(true, Relaxed);
+    }
+
+    pub(super) fn is_seen(&self) -> bool {
+        self.0.load(Relaxed)
+    }
+}
+
+/// Whose request it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Crate,
+    User,
+}
+
+/// Returns whose request the present task makes, and lets a [`Caller`] follow `spread`.
+pub(super) fn identify(spread: &Spread) -> Origin {
+    let Ok(caller) = CALLER.try_with(Caller::clone) else { return Origin::User };
+    caller.spread.get_or_init(|| spread.clone());
+    Origin::Crate
+}

@@ -1,0 +1,83 @@
+//! Requests that check whether a member serves a kind. They take the way through etcd that all of their kind take, but they
+//! change nothing, and etcd logs none of them. A refusal that every member would give is an answer, too.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use etcd_client::{Client, ConnectOptions, Error, ResponseHeader, Txn, TxnOp};
+use futures_util::future::{Either, select, try_join_all};
+use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
+use tokio::time::{Instant, timeout};
+use tonic::Status;
+
+use super::link::{Link, status_of, unreachable};
+use super::request_kind::RequestKind;
+use super::status_class::StatusClass;
+use super::times::CALL_TIMEOUT;
+use crate::error::{Verdict, verdict};
+
+const ANY_KEY: &str = "\0";
+
+/// The id that stands for "no lease".
+const NO_LEASE: i64 = 0;
+
+impl Link {
+    /// Has the member serve a request of each kind. A frozen member accepts connections, and a learner or a proxy answers,
+    /// too.
+    pub(super) async fn check(&self, kinds: &[RequestKind]) -> Result<(), Status> {
+        try_join_all(kinds.iter().map(|kind| self.check_one(*kind))).await?;
+        Ok(())
+    }
+
+    /// Checks both members at the same moment. Returns whether this one fails some kind, or takes three times as long as `other`
+    /// and `margin` more: if all members are slow, one is first by chance. Fails if `other` does.
+    pub(super) async fn is_worse(&self, other: &Self, kinds: &[RequestKind], margin: Duration) -> Result<bool, Status> {
+        let begun = Instant::now();
+        let is_worse = async |kind| match select(pin!(self.check_one(kind)), pin!(other.check_one(kind))).await {
+            Either::Left((Ok(()), _)) => Ok(false),
+            Either::Left((Err(_), theirs)) => theirs.await.map(|()| true),
+            Either::Right((theirs, ours)) => {
+                theirs?;
+                let ours = timeout(2 * begun.elapsed() + margin, ours).await;
+                Ok(!matches!(ours, Ok(Ok(()))))
+            }
+        };
+        let comparisons: FuturesUnordered<_> = kinds.iter().copied().map(is_worse).collect();
+        comparisons.try_any(std::future::ready).await
+    }
+
+    async fn check_one(&self, kind: RequestKind) -> Result<(), Status> {
+        let options = ConnectOptions::new().with_require_leader(true);
+        // etcd refuses a stream at once if it has no token, and any request if its token has expired.
+        let token = self.token().filter(|_| kind.is_stream());
+        let mut client = self.client_with_token(token, Some(options)).await.map_err(status_of)?;
+        let answer = timeout(CALL_TIMEOUT, send(&mut client, kind)).await.map_err(|_| unreachable("no answer"))?;
+        match answer.map_err(status_of) {
+            Ok(Some(header)) => self.health.read_header(&header.0),
+            Ok(None) => {}
+            Err(status) => match StatusClass::of(&status) {
+                StatusClass::Serves => {}
+                StatusClass::Unavailable | StatusClass::Refuses | StatusClass::Foreign => return Err(status),
+                StatusClass::Broken => return Err(unreachable(status)),
+            },
+        }
+        self.health.hear(kind);
+        Ok(())
+    }
+}
+
+async fn send(client: &mut Client, kind: RequestKind) -> Result<Option<ResponseHeader>, Error> {
+    match kind {
+        RequestKind::Read | RequestKind::Other => Ok(client.get(ANY_KEY, None).await?.take_header()),
+        // etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no permission.
+        RequestKind::Write => Ok(client.txn(Txn::new().and_then([TxnOp::txn(Txn::new())])).await?.take_header()),
+        RequestKind::Watch => {
+            let created = client.watch(ANY_KEY, None).await?.message().await?;
+            Ok(created.ok_or_else(|| Error::WatchError("the stream ended".to_owned()))?.take_header())
+        }
+        RequestKind::Renewal => match client.lease_keep_alive(NO_LEASE).await {
+            Err(error) if verdict(&error) != Verdict::NoLease => Err(error),
+            _ => Ok(None),
+        },
+    }
+}

@@ -1,0 +1,18 @@
+//! The times that the parts of a connection share. `docs/architecture.md` says what happens without each.
+
+use std::time::Duration;
+
+/// The time limit for connecting, and for opening a session if nobody listens at the endpoints.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time limit for a request, as in etcd's own clients. A session with a short TTL takes less.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The least time that a member has for an answer.
+pub(super) const SILENCE_THRESHOLD: Duration = Duration::from_millis(500);
+
+/// A member is asked alone for this long, then the next one as well.
+pub(super) const HEAD_START: Duration = Duration::from_millis(150);
+
+/// The one pace of an outage: between two dials, two health checks, or two searches.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
