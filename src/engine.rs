@@ -50,6 +50,7 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///      [`missing`](Self::missing);
 ///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
 ///      [`return_permit`](Self::return_permit) before;
+///    - outages: [`keep_order`](Self::keep_order), [`give_up_order`](Self::give_up_order);
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
 ///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
 /// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is a retry token for what is
@@ -96,6 +97,16 @@ impl Engine {
     /// Asks to hedge the request of a place, because a member may hang. The first answer counts.
     pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
         self.report(key, |queue, context| queue.hurry(context, place));
+    }
+
+    /// An outage delays a place. No later waiter of its queue enters before it.
+    pub(crate) fn keep_order(&mut self, place: PlaceId, key: &Key) {
+        self.report(key, |queue, _| queue.keep_order(place));
+    }
+
+    /// Lets all waiters in the queue of `key` enter, because each of their requests may hang.
+    pub(crate) fn give_up_order(&mut self, key: &Key) {
+        self.report(key, |queue, _| queue.give_up_order());
     }
 
     /// A key that was created up to `until` is gone at the revision `at`. A transaction of its holder can show that.

@@ -8,6 +8,7 @@ mod enter;
 mod learn;
 mod leave;
 mod long;
+mod order;
 mod retry;
 mod wait;
 
@@ -15,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
+use self::order::Order;
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::retry_tokens::{RetryTokens, Throttled};
@@ -55,6 +57,7 @@ pub(super) struct Queue {
     overdue: BTreeSet<RequestId>,
     /// Places whose [`Step`] has to be sent.
     due: VecDeque<PlaceId>,
+    order: Order,
     line: Line,
     facts: Facts,
     waits: Waits,
@@ -259,6 +262,7 @@ impl Queue {
             requests: BTreeMap::new(),
             overdue: BTreeSet::new(),
             due: VecDeque::new(),
+            order: Order::default(),
             line: Line::default(),
             facts: Facts::default(),
             waits: Waits::default(),
@@ -403,6 +407,8 @@ impl Queue {
     /// Moves a place to a later stage.
     fn advance(&mut self, id: PlaceId, stage: Stage) {
         let before = replace(&mut self.place(id).stage, stage);
+        self.order.delayed.remove(&id);
+        self.order.parked.remove(&id);
         if let Stage::Waits(created) = before {
             self.waits.places.remove(&(created, id));
         }

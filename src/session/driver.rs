@@ -92,6 +92,9 @@ impl Core {
             sealed = secret;
             (value, history.revision())
         });
+        if self.outage.lasts() {
+            running.engine.keep_order(id, &key);
+        }
         let place = Arc::new(PlaceView {
             id,
             key,

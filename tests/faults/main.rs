@@ -9,6 +9,7 @@ mod crowd;
 mod jeopardy;
 mod limits;
 mod loss;
+mod order;
 mod outage;
 mod overload;
 mod restored_groups;

@@ -63,11 +63,16 @@ impl Queue {
     }
 
     pub(super) fn send_steps(&mut self, context: &mut Context) {
+        let youngest = self.admit_in_order(context);
         let mut held_back = Vec::new();
         while context.in_flight_permits > 0
             && let Some(id) = self.due.pop_front()
         {
             let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { continue };
+            if id > youngest && self.is_entering_waiter(id) {
+                self.order.parked.insert(id);
+                continue;
+            }
             let has_to_follow = place.follows.iter().any(|leaving| self.places.contains_key(leaving));
             let may_go = !has_to_follow && self.acquire_retry(context, id);
             if !may_go {

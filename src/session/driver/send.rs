@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::state::RunningEngine;
 use super::view::PlaceView;
@@ -112,7 +112,7 @@ impl Core {
         }
         self.pass_on(first, failure, error);
         if failure != Failure::Never || batch.deletes() {
-            sleep(backoff::delay(first.failures)).await;
+            self.outage.pause(backoff::delay(first.failures)).await;
         }
         reply
     }
@@ -121,9 +121,16 @@ impl Core {
     fn pass_on(self: &Arc<Self>, request: &Request, failure: Failure, error: Error) {
         let place = self.report(|RunningEngine { engine, views, .. }| {
             engine.return_permit(request);
-            views.get(&request.place).cloned()
+            let place = views.get(&request.place).filter(|place| place.lease.id == request.config.lease)?;
+            match failure {
+                // One request in three may meet a member that hangs. In a row, their time limits would add up.
+                Failure::Unknown if self.budget.caller.can_hedge() => engine.give_up_order(&place.key),
+                Failure::Again | Failure::Unknown => engine.keep_order(place.id, &place.key),
+                _ => {}
+            }
+            Some(place.clone())
         });
-        if let Some(place) = place.flatten().filter(|place| place.lease.id == request.config.lease) {
+        if let Some(place) = place.flatten() {
             note_failure(&place, request, failure, error);
         }
     }

@@ -1,0 +1,48 @@
+//! Keeps the callers of a session in their order through an outage.
+//!
+//! 1. etcd applies requests that travel together in any order. So waiters that an outage has delayed enter one after the
+//!    other, and later ones wait for them. Readers that follow each other enter together.
+//! 2. Without an outage, nobody waits for the request of another.
+
+use std::collections::BTreeSet;
+
+use super::{Context, Queue, Stage};
+use crate::engine::messages::PlaceId;
+use crate::engine::rule::Lane;
+
+#[derive(Default)]
+pub(super) struct Order {
+    /// Waiters that an outage has delayed, until they have entered or ended.
+    pub(super) delayed: BTreeSet<PlaceId>,
+    /// Waiters whose step is due when those before them have entered.
+    pub(super) parked: BTreeSet<PlaceId>,
+}
+
+impl Queue {
+    pub(in crate::engine) fn keep_order(&mut self, id: PlaceId) {
+        if self.is_entering_waiter(id) {
+            self.order.delayed.insert(id);
+        }
+    }
+
+    pub(in crate::engine) fn give_up_order(&mut self) {
+        self.order.delayed.clear();
+    }
+
+    pub(super) fn is_entering_waiter(&self, id: PlaceId) -> bool {
+        self.places.get(&id).is_some_and(|place| place.stage == Stage::Enters && place.tries.is_none())
+    }
+
+    /// Makes the steps due whose turn has come. Returns the youngest place that may enter.
+    pub(super) fn admit_in_order(&mut self, context: &Context) -> PlaceId {
+        let Order { delayed, parked } = &mut self.order;
+        let is_reader = |id: &&PlaceId| self.places[*id].rule.lane() == Lane::Readers;
+        let readers = delayed.iter().take(context.config.limits.in_flight_permits).take_while(is_reader);
+        let youngest = readers.last().or(delayed.first()).copied().unwrap_or(PlaceId::MAX);
+        while let Some(&id) = parked.range(..=youngest).next_back() {
+            parked.remove(&id);
+            self.due.push_front(id);
+        }
+        youngest
+    }
+}

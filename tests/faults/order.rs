@@ -1,0 +1,58 @@
+//! The callers of one session hold in the order in which they asked, also through an outage.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::common::{LONG, TestResult, World, on_both, soon};
+use futures_util::future::try_join_all;
+use tenure::testing::FakeEtcd;
+use tokio::time::{Instant, sleep};
+
+const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+#[tokio::test]
+async fn callers_that_ask_during_a_restart_hold_in_their_order() -> TestResult {
+    const CALLERS: u32 = 20;
+    const APART: Duration = Duration::from_millis(50);
+    on_both(async |world: &World| {
+        let mutex = world.session().await?.mutex("name");
+        let served = Mutex::new(Vec::new());
+        world.etcd.kill(0)?;
+        let ask = async |caller| {
+            sleep(APART * caller).await;
+            mutex.with(async |_| served.lock().unwrap().push(caller)).await
+        };
+        let restart = async {
+            sleep(APART * CALLERS).await;
+            world.etcd.restart(0).await
+        };
+        let (asked, restarted) = tokio::join!(soon("all hold", try_join_all((0..CALLERS).map(ask))), restart);
+        restarted?;
+        asked?;
+        assert_eq!(served.into_inner()?, Vec::from_iter(0..CALLERS));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_and_other_names_do_not_wait_for_that_order() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(LONG).await?;
+    etcd.latency(ROUND_TRIP / 2);
+    etcd.kill();
+    for _ in 0..200 {
+        let mutex = session.mutex("busy");
+        tokio::spawn(async move { mutex.lock().await.map(drop) });
+    }
+    let shared = session.rwlock("shared");
+    let restart = async {
+        sleep(Duration::from_secs(1)).await;
+        etcd.restart();
+        Instant::now()
+    };
+    let (readers, back) = tokio::join!(try_join_all((0..200).map(|_| shared.read())), restart);
+    readers?;
+    assert!(back.elapsed() < 40 * ROUND_TRIP, "{:?}", back.elapsed());
+    Ok(())
+}
