@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, getpid, kill_process};
-use tenure::etcd_client::{Client, Txn, TxnOp};
-use tenure::{Error, Guard, Session, connect_options};
+use tenure::etcd_client::{Txn, TxnOp};
+use tenure::{Error, Guard, Session, SessionBuilder, connect_options};
 use tokio::process::Command;
 
 const UNFENCED: &str = "examples/unfenced";
@@ -31,7 +31,7 @@ async fn main() -> anyhow::Result<()> {
         return late().await;
     }
     let etcd = common::etcd().await?;
-    let mut client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
+    let mut client = tenure::connect_client(&etcd.endpoints, || Ok(connect_options())).await?;
 
     let mut holder = Command::new(env::current_exe()?)
         .arg("late")
@@ -71,8 +71,8 @@ async fn main() -> anyhow::Result<()> {
 
 /// The process that is paused between its check and its write.
 async fn late() -> anyhow::Result<()> {
-    let mut client = Client::connect(common::etcd().await?.endpoints, Some(connect_options())).await?;
-    let session = Session::builder(client.clone()).ttl(Duration::from_secs(2)).open().await?;
+    let etcd = common::etcd().await?;
+    let session = SessionBuilder::connect(&etcd.endpoints).ttl(Duration::from_secs(2)).open().await?;
     let guard = session.mutex("examples/fencing").lock().await?;
     println!("late:   I hold with token {}", guard.token());
 
@@ -81,7 +81,7 @@ async fn late() -> anyhow::Result<()> {
     println!("late:   it is still valid, so I write ... (stopped)");
     kill_process(getpid(), Signal::STOP)?;
 
-    client.put(UNFENCED, "late", None).await?;
+    session.client().put(UNFENCED, "late", None).await?;
     println!("late:   my ordinary write went through");
     match fenced(&guard, "late").await {
         Err(Error::Lost(loss)) => println!("late:   my fenced write was refused: {loss}"),

@@ -18,16 +18,15 @@ use std::env;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::etcd_client::{Client, PutOptions, Txn, TxnOp};
-use tenure::{Leadership, Session, connect_options};
+use tenure::etcd_client::{PutOptions, Txn, TxnOp};
+use tenure::{Leadership, SessionBuilder};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let shutdown = common::shutdown()?;
     let etcd = common::etcd().await?;
-    let client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
     let name = env::args().nth(1).unwrap_or_else(|| format!("api-{}", std::process::id()));
-    let session = Session::builder(client).identity(&name).ttl(Duration::from_secs(5)).open().await?;
+    let session = SessionBuilder::connect(&etcd.endpoints).identity(&name).ttl(Duration::from_secs(5)).open().await?;
 
     // `run` campaigns, leads, and campaigns again, until Ctrl-C or SIGTERM. When a term is about to end, `ending` fires. The work
     // then has two seconds to finish, and only after that the next replica leads.

@@ -12,8 +12,8 @@
 mod common;
 
 use anyhow::Context;
+use tenure::Session;
 use tenure::etcd_client::{Client, Txn, TxnOp};
-use tenure::{Session, connect_options};
 use tokio::task::JoinSet;
 
 const ACCOUNTS: [&str; 3] = ["ann", "bob", "cleo"];
@@ -21,8 +21,8 @@ const ACCOUNTS: [&str; 3] = ["ann", "bob", "cleo"];
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
-    let mut client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
-    let session = Session::open(client.clone()).await?;
+    let session = Session::connect(&etcd.endpoints).await?;
+    let mut client = session.client();
     for account in ACCOUNTS {
         client.put(balance(account), "100", None).await?;
     }

@@ -12,7 +12,7 @@ mod common;
 
 use anyhow::Context;
 use tenure::etcd_client::{Client, Txn, TxnOp};
-use tenure::{Mutex, Session, connect_options};
+use tenure::{Mutex, Session};
 use tokio::task::JoinSet;
 
 const COUNTER: &str = "examples/counter";
@@ -20,10 +20,10 @@ const COUNTER: &str = "examples/counter";
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
-    let mut client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
 
     // One session is enough for a process: a lease, renewed in the background.
-    let session = Session::open(client.clone()).await?;
+    let session = Session::connect(&etcd.endpoints).await?;
+    let mut client = session.client();
     client.put(COUNTER, "0", None).await?;
 
     let mut tasks = JoinSet::new();

@@ -12,15 +12,15 @@ mod common;
 
 use anyhow::{Context, ensure};
 use tenure::etcd_client::{Client, Txn, TxnOp};
-use tenure::{ReentrantMutex, Session, connect_options};
+use tenure::{ReentrantMutex, Session};
 
 const THINGS: [&str; 2] = ["nuts", "bolts"];
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
-    let mut client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
-    let session = Session::open(client.clone()).await?;
+    let session = Session::connect(&etcd.endpoints).await?;
+    let mut client = session.client();
     for thing in THINGS {
         client.put(key(thing), "100", None).await?;
     }

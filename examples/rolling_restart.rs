@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tenure::etcd_client::{Client, Txn, TxnOp, TxnOpResponse};
-use tenure::{Election, Leadership, Registration, Session, connect_options};
+use tenure::{Election, Leadership, Registration, Session, SessionBuilder, connect_options};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ const TICK: Duration = Duration::from_millis(10);
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
-    let mut client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
+    let mut client = tenure::connect_client(&etcd.endpoints, || Ok(connect_options())).await?;
     client.put(ENTRIES, "0", None).await?;
 
     let mut running = Vec::new();
@@ -73,13 +73,12 @@ struct Replica {
 
 impl Replica {
     async fn start(endpoints: &[String], name: &str, slow: u64) -> anyhow::Result<Self> {
-        let client = Client::connect(endpoints, Some(connect_options())).await?;
-        let session = Session::builder(client.clone()).identity(name).ttl(Duration::from_secs(5)).open().await?;
+        let session = SessionBuilder::connect(endpoints).identity(name).ttl(Duration::from_secs(5)).open().await?;
         let election = session.election("examples/rolling");
         let shutdown = CancellationToken::new();
         let read = format!("examples/read/{name}");
         let published = session.register(&read, "0").await?;
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(follow(client, published, slow)));
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(follow(session.client(), published, slow)));
         let name = name.to_owned();
         let work = move |term| lead(name.clone(), term);
         let run = election.clone().run(session.identity().to_owned(), shutdown.clone(), work);

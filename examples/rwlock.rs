@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, ensure};
 use tenure::etcd_client::{Client, Txn, TxnOp};
-use tenure::{Guard, RwLock, Session, connect_options};
+use tenure::{Guard, RwLock, Session};
 use tokio::task::JoinSet;
 
 const HOST: &str = "examples/config/host";
@@ -24,8 +24,8 @@ const PORT: &str = "examples/config/port";
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
-    let mut client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
-    let session = Session::open(client.clone()).await?;
+    let session = Session::connect(&etcd.endpoints).await?;
+    let mut client = session.client();
     let config = session.rwlock("examples/config-lock");
     change(&config.write().await?, 1).await?;
 

@@ -24,7 +24,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use tenure::connect_options;
-use tenure::etcd_client::{Client, GetOptions};
+use tenure::etcd_client::GetOptions;
 
 use role::Role;
 use stage::Stage;
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     let Some(outcome) = stop.run_until_cancelled(common::etcd()).await else { return Ok(interrupted()) };
     let etcd = outcome?;
     let namespace = format!("tenure-demo-{}/", std::process::id());
-    let session = role::builder(&etcd.endpoints, "demo", &namespace).await?.open().await?;
+    let session = role::builder(&etcd.endpoints, "demo", &namespace).open().await?;
 
     let stage = Stage::set(etcd.endpoints.clone(), namespace.clone())?;
     let told = stop.run_until_cancelled(story::tell(stage, &session)).await;
@@ -59,7 +59,7 @@ fn interrupted() -> ExitCode {
 }
 
 async fn nothing_is_left(endpoints: &[String], namespace: &str) -> anyhow::Result<()> {
-    let mut client = Client::connect(endpoints, Some(connect_options())).await?;
+    let mut client = tenure::connect_client(endpoints, || Ok(connect_options())).await?;
     let left = client.get(namespace, Some(GetOptions::new().with_prefix())).await?;
     let keys: Vec<_> = left.kvs().iter().map(|kv| String::from_utf8_lossy(kv.key())).collect();
     ensure!(keys.is_empty(), "left in etcd: {}", keys.join(", "));

@@ -4,8 +4,7 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tenure::etcd_client::Client;
-use tenure::{FencingToken, Session, SessionBuilder, connect_options};
+use tenure::{FencingToken, Session, SessionBuilder};
 
 use super::{common, replica, worker};
 
@@ -43,7 +42,7 @@ impl Role {
     }
 
     pub(crate) async fn session(&self) -> anyhow::Result<Session> {
-        let builder = builder(&common::etcd().await?.endpoints, &self.name, &self.namespace).await?;
+        let builder = builder(&common::etcd().await?.endpoints, &self.name, &self.namespace);
         Ok(builder.lease_dir(&self.lease_dir).open().await?)
     }
 
@@ -53,7 +52,6 @@ impl Role {
     }
 }
 
-pub(crate) async fn builder(endpoints: &[String], name: &str, namespace: &str) -> anyhow::Result<SessionBuilder> {
-    let client = Client::connect(endpoints, Some(connect_options())).await?;
-    Ok(Session::builder(client).ttl(TTL).identity(name).namespace(namespace))
+pub(crate) fn builder(endpoints: &[String], name: &str, namespace: &str) -> SessionBuilder {
+    SessionBuilder::connect(endpoints).ttl(TTL).identity(name).namespace(namespace)
 }

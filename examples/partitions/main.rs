@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
-use tenure::etcd_client::{Client, DeleteOptions, GetOptions, KeyValue, WatchOptions};
+use tenure::etcd_client::{DeleteOptions, GetOptions, KeyValue, WatchOptions};
 use tenure::{Partitions, Session, connect_options};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinHandle;
@@ -103,7 +103,7 @@ async fn settle(partitions: &Partitions, names: &[&str]) -> anyhow::Result<()> {
 
 /// Ends if a partition is written with a smaller token than before.
 async fn check_writes(endpoints: &[String]) -> anyhow::Result<JoinHandle<anyhow::Result<()>>> {
-    let mut client = Client::connect(endpoints, Some(connect_options())).await?;
+    let mut client = tenure::connect_client(endpoints, || Ok(connect_options())).await?;
     client.get(INDEXED, Some(GetOptions::new().with_prefix())).await?;
     let mut written = client.watch(INDEXED, Some(WatchOptions::new().with_prefix())).await?;
     Ok(tokio::spawn(async move {

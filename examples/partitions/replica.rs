@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tenure::etcd_client::{Client, Txn, TxnOp};
-use tenure::{Partition, Session, connect_options};
+use tenure::etcd_client::{Txn, TxnOp};
+use tenure::{Partition, SessionBuilder};
 use tokio::time::sleep;
 
 use super::common;
@@ -19,8 +19,7 @@ pub(crate) async fn run(name: &str) -> anyhow::Result<()> {
     common::end_with_parent()?;
     let shutdown = common::shutdown()?;
     let etcd = common::etcd().await?;
-    let client = Client::connect(&etcd.endpoints, Some(connect_options())).await?;
-    let session = Session::builder(client).identity(name).ttl(TTL).open().await?;
+    let session = SessionBuilder::connect(&etcd.endpoints).identity(name).ttl(TTL).open().await?;
     // When a partition moves to another replica, `ending` fires, and the work has half a second to finish.
     let partitions = session.partitions(NAME, COUNT).grace(Duration::from_millis(500));
     let ran = partitions.run(name, shutdown, |partition| index(partition, name)).await;
