@@ -42,7 +42,7 @@ pub struct Options {
     /// Starts an etcd for this measurement alone.
     #[arg(long, required_unless_present = "metrics")]
     start_etcd: bool,
-    /// Sessions that ask. There is a connection for every 100, unless --clients is more.
+    /// Sessions that ask.
     #[arg(long, default_value_t = 250)]
     n: usize,
     /// What they ask for.
@@ -61,10 +61,9 @@ pub struct Options {
 
 pub async fn run(Options { mut settings, start_etcd, n, kind, try_for, limit, handoffs }: Options) -> Result<()> {
     let _etcd = if start_etcd { Some(settings.start_etcd().await?) } else { None };
-    settings.clients = settings.clients.max(n.div_ceil(SESSIONS_PER_CONNECTION));
     let mut bench = Bench::open(settings, "arrivals").await?;
     let client = bench::connect(&bench.settings.endpoints).await?;
-    let holder = Session::builder(client.clone()).ttl(HOLDER_TTL).open().await?;
+    let holder = bench.builder().ttl(HOLDER_TTL).open().await?;
     let name = bench.name("wanted");
     let mut held = kind.occupy(&holder, &name).await?;
     let queue = Queue { client, prefix: format!("{name}/"), holders: held.len() };

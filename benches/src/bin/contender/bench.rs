@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
-use tenure::{Direct, Session};
+use tenure::{Direct, Session, SessionBuilder};
 
 use crate::clock;
 use crate::probe::Probe;
@@ -27,7 +27,7 @@ pub struct Settings {
     /// A text that is copied into the output.
     #[arg(long, default_value = "")]
     pub label: String,
-    /// Connections; session i uses number i mod CLIENTS.
+    /// Connections for plain requests. Each session has one of its own.
     #[arg(long, default_value_t = 1)]
     pub clients: usize,
     /// The sessions' TTL in seconds.
@@ -93,16 +93,21 @@ impl Bench {
         format!("{}{name}", self.prefix)
     }
 
-    pub async fn session(&self, index: usize) -> Result<Session> {
-        session(self.client(index), self.settings.ttl, self.settings.direct).await
+    pub async fn session(&self) -> Result<Session> {
+        Ok(self.builder().open().await?)
+    }
+
+    /// Each session connects by itself, as in the README.
+    pub fn builder(&self) -> SessionBuilder {
+        let builder = SessionBuilder::connect(&self.settings.endpoints).ttl(Duration::from_secs(self.settings.ttl));
+        if self.settings.direct { builder.direct(Direct::bind("127.0.0.1:0")) } else { builder }
     }
 
     pub async fn sessions(&self, count: usize, parallel: usize) -> Result<Vec<Session>> {
-        let Settings { ttl, direct, .. } = self.settings;
         let mut sessions = Vec::with_capacity(count);
         while sessions.len() < count {
             let batch = sessions.len()..count.min(sessions.len() + parallel.max(1));
-            let opening: Vec<_> = batch.map(|index| tokio::spawn(session(self.client(index), ttl, direct))).collect();
+            let opening: Vec<_> = batch.map(|_| tokio::spawn(self.builder().open())).collect();
             for session in opening {
                 sessions.push(session.await??);
             }
@@ -125,17 +130,9 @@ impl Bench {
 
 /// Connected, so that connecting is no part of what is measured.
 pub async fn connect(endpoints: &[String]) -> Result<Client> {
-    let mut client = Client::connect(endpoints, Some(tenure::connect_options())).await?;
+    let mut client = tenure::connect_client(endpoints, || Ok(tenure::connect_options())).await?;
     client.get("bench", None).await.with_context(|| format!("cannot reach {}", endpoints.join(",")))?;
     Ok(client)
-}
-
-async fn session(client: Client, ttl: u64, direct: bool) -> Result<Session> {
-    let mut builder = Session::builder(client).ttl(Duration::from_secs(ttl));
-    if direct {
-        builder = builder.direct(Direct::bind("127.0.0.1:0"));
-    }
-    Ok(builder.open().await?)
 }
 
 pub async fn close(sessions: Vec<Session>) -> Result<()> {

@@ -82,7 +82,7 @@ async fn crash(bench: &Bench, name: &str, reaper: Reaper) -> Result<Nanos> {
     let _sidecar = (reaper == Reaper::Sidecar).then(|| sidecar(&bench.settings, dir.path())).transpose()?;
     let mut leader = Process::start(&arguments)?;
     leader.expect("leads").await?;
-    let standby = bench.session(0).await?;
+    let standby = bench.session().await?;
     let mut ticket = standby.election(name).enqueue("standby").await?;
     // Until everybody is idle, and at no fixed moment of the sidecar's polling.
     sleep(Duration::from_millis(fastrand::u64(200..400))).await;

@@ -49,7 +49,7 @@ pub async fn run(options: Options) -> Result<()> {
     if n > 0 {
         let turns = (warmup + n + 1).div_ceil(candidates) + 1;
         let contest = Contest::new(Kind::Election, bench.name("election"), candidates, turns, hold);
-        let session = bench.session(0).await?;
+        let session = bench.session().await?;
         let observer = Observer::open(session.election(&contest.name)).await?;
         let round = Round::run(&bench, &contest, Spread { sessions: candidates, processes }).await?;
         let seen = observer.end().await?;

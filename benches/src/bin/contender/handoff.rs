@@ -89,7 +89,7 @@ pub struct Round {
 impl Round {
     /// Holds until everyone has queued, so that nobody begins alone.
     pub async fn run(bench: &Bench, contest: &Contest, spread: Spread) -> Result<Self> {
-        let holder = bench.session(0).await?;
+        let holder = bench.session().await?;
         let first = match contest.kind {
             Kind::Ring => First::key(bench.client(0), ring::first(&contest.name)).await?,
             Kind::Mutex => First::Guard(holder.mutex(&contest.name).lock().await?),

@@ -45,9 +45,9 @@ const MEASURED: [&str; 10] = [
 
 pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
     let mut bench = Bench::open(settings, "kinds").await?;
-    let ours = bench.session(0).await?;
-    let other = bench.session(1).await?;
-    let heir = Session::builder(bench.client(1)).ttl(other.ttl()).identity("heir").open().await?;
+    let ours = bench.session().await?;
+    let other = bench.session().await?;
+    let heir = bench.builder().identity("heir").open().await?;
     let sessions = [ours, other, heir];
     let mut measured: [Distribution; MEASURED.len()] = std::array::from_fn(|_| Distribution::new());
     for turn in 0..warmup + n {

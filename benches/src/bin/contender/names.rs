@@ -41,7 +41,7 @@ pub struct Options {
 pub async fn run(Options { mut settings, start_etcd, tasks, try_lock, turns, turn }: Options) -> Result<()> {
     let _etcd = if start_etcd { Some(settings.start_etcd().await?) } else { None };
     let mut bench = Bench::open(settings, "names").await?;
-    let session = bench.session(0).await?;
+    let session = bench.session().await?;
     let requests = SameRequests::new(bench.client(0), &session.mutex(bench.name("model"))).await?;
     let with_requests = Way::Bare(Arc::new(requests));
     let with_locks = if try_lock { Way::TryLock(session.clone()) } else { Way::Lock(session.clone()) };

@@ -45,7 +45,7 @@ pub async fn run(Options { settings, waiters, sessions, parallel, join, outage }
     let mut bench = Bench::open(settings, "queue").await?;
     let connected = bench.probe().await?;
     let begun = now();
-    let holder = bench.session(0).await?;
+    let holder = bench.session().await?;
     let sessions = bench.sessions(sessions.clamp(1, waiters), parallel).await?;
     let opened = now() - begun;
     let name = bench.name("queue");

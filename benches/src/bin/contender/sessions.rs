@@ -21,7 +21,6 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub struct Options {
-    /// A connection for each, with `--clients`, is what processes of their own have.
     #[command(flatten)]
     settings: Settings,
     /// Sessions that are open at the same time.

@@ -24,7 +24,7 @@ pub struct Options {
 
 pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
     let mut bench = Bench::open(settings, "uncontended").await?;
-    let session = bench.session(0).await?;
+    let session = bench.session().await?;
     let mutex = session.mutex(bench.name("uncontended"));
     let mut client = bench.client(0);
     let key = bench.name("bare");

@@ -36,7 +36,7 @@ impl Bystander {
         let (opened, open) = oneshot::channel();
         let (running, stopped) = oneshot::channel();
         let work = async move {
-            let session = Session::open(bench::connect(&endpoints).await?).await?;
+            let session = Session::connect(&endpoints).await?;
             // Nobody listens only after a failure.
             let _ = opened.send(());
             Ok(lock_now_and_then(&session, &name, stopped).await)
