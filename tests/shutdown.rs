@@ -189,7 +189,7 @@ fn an_isolated_session_releases_what_its_runtime_cannot() -> TestResult {
     for inner in runtimes() {
         let etcd = outer.block_on(Etcd::start())?;
         let (key, guard) = inner.block_on(async {
-            let builder = Session::builder(etcd.client().await?).ttl(common::LONG);
+            let builder = tenure::SessionBuilder::connect(etcd.endpoints()).ttl(common::LONG);
             let session = builder.isolated(etcd.endpoints(), connect_options()).open().await?;
             let guard = session.mutex("isolated").lock().await?;
             let task = session.mutex("isolated/task").lock().await?;

@@ -197,9 +197,13 @@ async fn mixed(worker: &Arc<Worker>, mut seeds: fastrand::Rng) {
 
 pub(crate) async fn open(config: &Config, ttl: Duration) -> (Client, Session) {
     loop {
-        let client = Client::connect(&config.endpoints, Some(tenure::connect_options())).await;
-        let client = client.expect("the endpoints are well formed");
-        let mut builder = Session::builder(client.clone()).ttl(ttl).namespace(NAMESPACE);
+        let builder = if config.process % 4 == 1 {
+            let plain = Client::connect(&config.endpoints, Some(tenure::connect_options())).await;
+            Session::builder(plain.expect("the endpoints are well formed"))
+        } else {
+            tenure::SessionBuilder::connect(&config.endpoints)
+        };
+        let mut builder = builder.ttl(ttl).namespace(NAMESPACE);
         if config.process.is_multiple_of(3) {
             builder = builder.isolated(&config.endpoints, tenure::connect_options());
         }
@@ -213,7 +217,7 @@ pub(crate) async fn open(config: &Config, ttl: Duration) -> (Client, Session) {
             builder = builder.lease_dir(dir);
         }
         if let Ok(session) = builder.identity(format!("worker-{}", config.process)).open().await {
-            return (client, session);
+            return (session.client(), session);
         }
         sleep(Duration::from_millis(100)).await;
     }

@@ -308,7 +308,7 @@ async fn is_well(port: u16) -> std::io::Result<bool> {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_the_troubleshooting_page_works() -> TestResult {
     on_etcd(async |world| {
-        let session = Session::builder(world.etcd.client().await?).ttl(LONG).open().await?;
+        let session = world.builder().ttl(LONG).open().await?;
         let held = session.mutex("jobs/reindex").lock().await?;
         let term = session.election("scheduler").campaign("10.0.0.7:8080").await?;
         let programs = Path::new(TENURE).parent().ok_or("it is in a directory")?;

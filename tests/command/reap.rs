@@ -151,7 +151,7 @@ fn follow(world: &World, dir: &Path) -> TestResult<Running> {
 }
 
 async fn open(world: &World, dir: &Path, ttl: Duration) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(ttl).lease_dir(dir).open().await?)
+    Ok(world.builder().ttl(ttl).lease_dir(dir).open().await?)
 }
 
 #[test]
@@ -613,8 +613,9 @@ fn a_busy_blocking_pool_costs_only_the_file() -> TestResult {
                 tokio::time::advance(Duration::from_millis(1)).await;
             }
         };
-        let opening =
-            async { TestResult::Ok(Session::builder(etcd.client().await?).lease_dir(dir.path()).open().await?) };
+        let opening = async {
+            TestResult::Ok(tenure::SessionBuilder::connect(etcd.endpoints()).lease_dir(dir.path()).open().await?)
+        };
         let _session = tokio::select! { session = opening => session?, never = clock => never };
         assert_eq!(count(&log, "the lease has no file"), 1);
         Ok(())
@@ -627,7 +628,7 @@ async fn a_directory_that_cannot_be_used_is_named() -> TestResult {
         let dir = tempdir()?;
         fs::write(dir.path().join("file"), "")?;
         for path in [dir.path().join("missing"), dir.path().join("file")] {
-            let error = Session::builder(world.client()).lease_dir(&path).open().await.expect_err("it is no use");
+            let error = world.builder().lease_dir(&path).open().await.expect_err("it is no use");
             assert!(matches!(error, Error::InvalidOption { option: "lease_dir", .. }), "{error}");
             assert!(error.to_string().contains(text(&path)), "{error}");
             for args in [&["reap", text(&path), "--follow"][..], &["lock", "name", "--lease-dir", text(&path)]] {

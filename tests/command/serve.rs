@@ -155,7 +155,7 @@ impl Drop for Browser {
 }
 
 async fn session(world: &World, identity: &str) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(LONG).identity(identity).open().await?)
+    Ok(world.builder().ttl(LONG).identity(identity).open().await?)
 }
 
 /// The cells of the table's row for a name, from the column "Held by" on.

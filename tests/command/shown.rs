@@ -98,7 +98,7 @@ async fn keys_that_may_be_other_data_are_listed_on_request_and_can_be_removed() 
 #[tokio::test]
 async fn a_long_wait_is_explained_without_a_terminal() -> TestResult {
     on_etcd(async |world: &World| {
-        let open = |identity| Session::builder(world.client()).ttl(LONG).identity(identity).open();
+        let open = |identity| world.builder().ttl(LONG).identity(identity).open();
         let (one, two) = (open("one").await?, open("two").await?);
         let ahead = (one.mutex("name").lock().await?, two.mutex("name").enqueue().await?);
         let mut child = tenure(world, &["lock", "name", "--", "true"]).stderr(Stdio::piped()).spawn()?;
@@ -131,7 +131,7 @@ async fn fields(world: &World, name: &str, field: &str) -> Value {
 async fn a_pool_is_one_row_and_its_first_waiter_does_not_hold() -> TestResult {
     on_etcd(async |world: &World| {
         let (_server, address) = serve(world, &[]).await?;
-        let session = Session::builder(world.client()).ttl(LONG).identity("me").open().await?;
+        let session = world.builder().ttl(LONG).identity("me").open().await?;
         let pool = session.numbers("rack/7", 2);
         let _taken = [pool.take().await?, pool.take().await?];
         assert_eq!(rows(world, &["ls"]).await, ["rack/7 pool 2 0 2 of 2 taken: me"]);
@@ -162,7 +162,7 @@ async fn a_pool_is_one_row_and_its_first_waiter_does_not_hold() -> TestResult {
 async fn keys_of_earlier_releases_are_part_of_a_pool_once_one_key_tells_of_it() -> TestResult {
     on_etcd(async |world: &World| {
         let (_server, address) = serve(world, &[]).await?;
-        let session = Session::builder(world.client()).ttl(LONG).identity("me").open().await?;
+        let session = world.builder().ttl(LONG).identity("me").open().await?;
         let _old = [session.mutex("gpu/0").lock().await?, session.mutex("gpu/driver").lock().await?];
         is_served(&address, "/metrics", r#"tenure_cluster_holders{name="gpu/0"} 1"#).await;
         let _new = session.numbers("gpu", 2).take().await?;
@@ -182,7 +182,7 @@ async fn priorities_are_shown_from_the_start_and_for_the_leader() -> TestResult 
         let mut replicas = tokio::task::JoinSet::new();
         let mut sessions = Vec::new();
         for priority in [10, 0, 7] {
-            let session = Session::builder(world.client()).ttl(LONG).identity("me").open().await?;
+            let session = world.builder().ttl(LONG).identity("me").open().await?;
             let election = session.election("office").priority(priority);
             replicas.spawn(election.run("", CancellationToken::new(), |_| std::future::pending()));
             sessions.push(session);

@@ -35,7 +35,7 @@ async fn session(world: &World, identity: &str) -> TestResult<Session> {
 }
 
 async fn lasting(world: &World, identity: &str, ttl: Duration) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(ttl).identity(identity).open().await?)
+    Ok(world.builder().ttl(ttl).identity(identity).open().await?)
 }
 
 /// A terminal in which `tenure top` runs, with a shell before and after it.

@@ -27,9 +27,10 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tenure::etcd_client::{Client, GetOptions, Permission, PermissionType};
 use tenure::testing::{Error, Etcd, FakeEtcd};
-use tenure::{Guard, Session, Ticket};
+use tenure::{Guard, Session, SessionBuilder, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::Command;
@@ -132,9 +133,13 @@ impl Detour {
         Client::connect([&self.endpoint], Some(tenure::connect_options())).await
     }
 
+    pub(crate) fn builder(&self) -> SessionBuilder {
+        SessionBuilder::connect(&self.endpoint)
+    }
+
     /// A session that needs no renewal during the test.
     pub(crate) async fn session(&self) -> TestResult<Session> {
-        Ok(Session::builder(self.client().await?).ttl(LONG).open().await?)
+        Ok(self.builder().ttl(LONG).open().await?)
     }
 }
 
@@ -176,6 +181,14 @@ impl World {
     /// A session that needs no renewal during the test, on a client of its own.
     pub(crate) async fn session(&self) -> tenure::Result<Session> {
         self.etcd.session(LONG).await
+    }
+
+    /// Options for a session that connects as the README does.
+    pub(crate) fn builder(&self) -> SessionBuilder {
+        match &self.etcd {
+            Backend::Real(etcd) => SessionBuilder::connect(etcd.endpoints()),
+            Backend::Fake(etcd) => Session::builder(etcd.client().now_or_never().expect("it sends nothing").unwrap()),
+        }
     }
 
     pub(crate) fn detour(&self) -> TestResult<Detour> {

@@ -21,7 +21,7 @@ async fn here(group: &Group) -> Vec<String> {
 #[tokio::test]
 async fn members_are_listed_in_the_order_of_joining() -> TestResult {
     on_etcd(async |world: &World| {
-        let first = tenure::Session::builder(world.client()).identity("api-1").open().await?;
+        let first = world.builder().identity("api-1").open().await?;
         let second = world.session().await?;
         let group = first.group("prod/workers");
         assert!(group.members().await?.is_empty());

@@ -290,7 +290,7 @@ async fn nothing_is_written_for_a_partition_that_was_released() -> TestResult {
 async fn no_work_begins_while_renewals_fail() -> TestResult {
     on_work(async |world, work| {
         let detour = world.detour()?;
-        let builder = Session::builder(world.etcd.client().await?).ttl(Duration::from_secs(6));
+        let builder = world.builder().ttl(Duration::from_secs(6));
         let session = builder.isolated([&detour.endpoint], tenure::connect_options()).open().await?;
         let (shutdown, begun) = (CancellationToken::new(), Arc::new(AtomicUsize::new(0)));
         let run = session.partitions("indexer", 2).run("", shutdown.clone(), {

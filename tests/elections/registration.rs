@@ -16,7 +16,7 @@ async fn value(world: &World, key: &str) -> Option<(String, i64)> {
 #[tokio::test]
 async fn a_key_stands_on_the_lease_until_it_is_withdrawn() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = tenure::Session::builder(world.client()).namespace("prod/").open().await?;
+        let session = world.builder().namespace("prod/").open().await?;
         let registration = session.register("/services/search/a", "one").await?;
         assert_eq!(registration.key(), "prod//services/search/a");
         let standing = |text: &str| Some((text.to_owned(), session.lease_id()));
@@ -68,7 +68,7 @@ async fn the_key_is_written_again_under_the_next_lease_and_after_it_was_deleted(
 async fn a_key_of_somebody_else_is_an_error_that_says_whose_it_is() -> TestResult {
     on_etcd(async |world: &World| {
         let (session, client) = (world.session().await?, world.client());
-        let other = tenure::Session::builder(world.client()).identity("api-7").open().await?;
+        let other = world.builder().identity("api-7").open().await?;
         let theirs = other.register("a", "theirs").await?;
         let refused = session.register("a", "mine").await.unwrap_err();
         assert_eq!(refused.to_string(), format!("key \"a\" is taken by \"api-7\", lease {:x}", other.lease_id()));

@@ -19,7 +19,7 @@ const PATIENT: Duration = Duration::from_secs(60);
 const IMPATIENT: Duration = Duration::from_secs(6);
 
 async fn named(world: &World, identity: &str, ttl: Duration) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(ttl).identity(identity).open().await?)
+    Ok(world.builder().ttl(ttl).identity(identity).open().await?)
 }
 
 /// A candidate that waits.

@@ -100,10 +100,10 @@ async fn a_patient_opening_waits_until_etcd_is_up() -> TestResult {
     on_etcd(async |world: &World| {
         world.etcd.kill(0)?;
         let begun = Instant::now();
-        let impatient = Session::builder(world.client()).patience(Duration::ZERO).open().await;
+        let impatient = world.builder().patience(Duration::ZERO).open().await;
         assert!(matches!(impatient, Err(Error::Etcd { .. })), "{impatient:?}");
         assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
-        let mut opening = tokio::spawn(Session::builder(world.client()).patience(LONG).open());
+        let mut opening = tokio::spawn(world.builder().patience(LONG).open());
         assert!(timeout(Duration::from_secs(3), &mut opening).await.is_err(), "nobody was there");
         world.etcd.restart(0).await?;
         opening.await??.close().await?;

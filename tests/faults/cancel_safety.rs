@@ -272,7 +272,7 @@ async fn a_dropped_open_leaves_no_lease() -> TestResult {
             for polls in 0.. {
                 let case = format!("{polls} polls, {drops:?}");
                 assert!(polls < MANY, "{case}");
-                let mut opening = ByHand::new(Session::open(world.etcd.client().await?));
+                let mut opening = ByHand::new(world.builder().open());
                 let done = matches!(opening.poll(polls, drops).await, Progress::Ready(_));
                 drop(opening);
                 equals(&case, Vec::new(), async || world.leases().await).await;
@@ -407,7 +407,7 @@ async fn an_owner_s_dropped_try_leaves_its_clone_the_place() -> TestResult {
 async fn a_candidate_dropped_while_it_gives_way_is_not_waited_for() -> TestResult {
     on_both(async |world: &World| {
         let named = async |identity: &str| -> TestResult<Session> {
-            Ok(Session::builder(world.etcd.client().await?).ttl(LONG).identity(identity).open().await?)
+            Ok(world.builder().ttl(LONG).identity(identity).open().await?)
         };
         let [leader, between, heir] = [named("leader").await?, named("between").await?, named("heir").await?];
         for drops in drops(world) {

@@ -20,10 +20,10 @@ async fn handled(world: &World, method: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn slow_answers_bring_about_ten_hedges_and_then_none() -> TestResult {
+async fn slow_answers_bring_a_plain_client_about_ten_hedges_and_then_none() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
-        let mutex = detour.session().await?.mutex("name");
+        let mutex = Session::builder(detour.client().await?).ttl(LONG).open().await?.mutex("name");
         world.settled_requests(1.0).await;
         until("a prompt answer has filled the budget", async || {
             let asked = Instant::now();

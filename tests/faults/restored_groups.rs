@@ -66,7 +66,7 @@ async fn write(world: &World, count: usize) -> TestResult {
 }
 
 async fn named(world: &World, identity: &str) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(LONG).identity(identity).open().await?)
+    Ok(world.builder().ttl(LONG).identity(identity).open().await?)
 }
 
 /// The next list of members with this one alone, under another lease than `lease`.

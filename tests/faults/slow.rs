@@ -41,7 +41,7 @@ async fn answers_that_take_up_to_half_of_the_ttl_lose_no_lease() -> TestResult {
         let ttl = Duration::from_secs(3);
         let detour = world.detour()?;
         for share in [0.2, 0.4, 0.5] {
-            let session = Session::builder(detour.client().await?).ttl(ttl).open().await?;
+            let session = detour.builder().ttl(ttl).open().await?;
             let first = session.deadline();
             until("it is renewed", async || session.deadline() > first).await;
             detour.link.set(Mode::LateAnswers(ttl.mul_f64(share)));

@@ -193,9 +193,8 @@ async fn holds_are_granted_in_the_order_of_the_queue() -> TestResult {
 #[tokio::test]
 async fn the_queue_lists_the_holder_first() -> TestResult {
     on_etcd(async |world: &World| {
-        let open = async |identity: &str| -> TestResult<Session> {
-            Ok(Session::builder(world.etcd.client().await?).identity(identity).open().await?)
-        };
+        let open =
+            async |identity: &str| -> TestResult<Session> { Ok(world.builder().identity(identity).open().await?) };
         let (one, other) = (open("one").await?, open("other").await?);
         let mutex = one.mutex("name");
         assert!(mutex.queue().await?.is_empty());
@@ -224,7 +223,7 @@ async fn the_queue_lists_the_holder_first() -> TestResult {
 #[tokio::test]
 async fn a_key_tells_its_identity_and_kind() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = Session::builder(world.etcd.client().await?).identity("api-7").open().await?;
+        let session = world.builder().identity("api-7").open().await?;
         let guard = session.mutex("jobs/reindex").lock().await?;
         assert!(guard.key().starts_with(&format!("jobs/reindex/{:x}-", session.lease_id())), "{}", guard.key());
         assert_eq!(guard.name(), "jobs/reindex");

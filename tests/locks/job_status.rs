@@ -82,7 +82,7 @@ async fn revoke_all(world: &World) -> TestResult {
 async fn the_status_tells_who_has_tried_what_and_how_that_ended() -> TestResult {
     on_etcd(async |world: &World| {
         assert_eq!(Viewer::new(world.client()).job("report").await?, None);
-        let session = Session::builder(world.client()).identity("one").open().await?;
+        let session = world.builder().identity("one").open().await?;
         let due = SystemTime::now() - HOUR;
         let mut schedule = session.once("report").claim_at([due, due + DAY])?;
         let (_, slot) = schedule.next().await?.ok_or("no slot")?;

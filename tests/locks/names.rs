@@ -102,9 +102,8 @@ async fn a_key_of_gos_layout_stands_in_the_same_queue() -> TestResult {
 #[tokio::test]
 async fn namespaces_keep_apart() -> TestResult {
     on_etcd(async |world: &World| {
-        let open = async |namespace: &str| -> TestResult<Session> {
-            Ok(Session::builder(world.etcd.client().await?).namespace(namespace).open().await?)
-        };
+        let open =
+            async |namespace: &str| -> TestResult<Session> { Ok(world.builder().namespace(namespace).open().await?) };
         let rooted = open("/prod/").await?;
         let guard = rooted.mutex("a").lock().await?;
         assert_eq!((guard.key().starts_with("/prod/a/"), guard.name()), (true, "a"));

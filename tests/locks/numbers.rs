@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 const SECOND: Duration = Duration::from_secs(1);
 
 async fn replica(world: &World, index: usize) -> tenure::Result<Session> {
-    Session::builder(world.client()).ttl(LONG).identity(format!("api-{index}")).open().await
+    world.builder().ttl(LONG).identity(format!("api-{index}")).open().await
 }
 
 fn taking(pool: &NumberPool) -> JoinHandle<tenure::Result<Number>> {
@@ -99,7 +99,7 @@ async fn replicas_that_start_together_do_not_fight_and_get_their_numbers_back() 
 async fn the_number_of_a_frozen_holder_is_used_again_after_its_end_and_the_cooldown() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
-        let frozen = Session::builder(detour.client().await?).ttl(2 * SECOND).open().await?;
+        let frozen = detour.builder().ttl(2 * SECOND).open().await?;
         let old = frozen.numbers("id", 1).take().await?;
         let certain = Instant::now() + old.deadline().remaining();
         detour.link.set(Mode::Freeze);

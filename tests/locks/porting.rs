@@ -151,7 +151,7 @@ struct Node {
 
 impl Node {
     async fn open(world: &World, identity: &str) -> TestResult<Self> {
-        let session = Session::builder(world.client()).ttl(LONG).identity(identity).open().await?;
+        let session = world.builder().ttl(LONG).identity(identity).open().await?;
         Ok(Self { session, shards: BTreeMap::new() })
     }
 

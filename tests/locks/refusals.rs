@@ -56,7 +56,7 @@ async fn a_bad_name_is_refused_and_nothing_is_sent() -> TestResult {
 #[tokio::test]
 async fn a_bad_option_is_refused_and_no_lease_is_granted() -> TestResult {
     on_etcd(async |world: &World| {
-        let builder = || Session::builder(world.client());
+        let builder = || world.builder();
         let revision = world.revision().await;
         let bad = [
             ("ttl", builder().ttl(Duration::ZERO)),
@@ -111,7 +111,7 @@ async fn a_ttl_below_the_servers_minimum_is_raised_and_logged() -> TestResult {
 async fn the_longest_ttl_works() -> TestResult {
     on_etcd(async |world: &World| {
         let ttl = Duration::from_secs(9_000_000_000);
-        let session = Session::builder(world.etcd.client().await?).ttl(ttl).open().await?;
+        let session = world.builder().ttl(ttl).open().await?;
         assert_eq!(session.ttl(), ttl);
         assert!(session.deadline().remaining() > ttl / 2);
         let guard = session.mutex("name").lock().await?;
@@ -130,7 +130,8 @@ async fn client_as(world: &World, user: &str, password: &str) -> Result<Client, 
 }
 
 pub(super) async fn session_as(world: &World, user: &str) -> TestResult<Session> {
-    Ok(Session::builder(client_as(world, user, user).await?).ttl(LONG).open().await?)
+    let options = tenure::connect_options().with_user(user, user);
+    Ok(tenure::SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).open().await?)
 }
 
 /// A session of `user` over a link that can be cut.
@@ -750,7 +751,7 @@ async fn a_place_that_cannot_void_costs_no_other_hold() -> TestResult {
     on_etcd(async |world: &World| {
         const TTL: Duration = Duration::from_secs(2);
         let detour = world.detour()?;
-        let session = Session::builder(detour.client().await?).ttl(TTL).open().await?;
+        let session = detour.builder().ttl(TTL).open().await?;
         let kept = session.mutex("kept").lock().await?;
         equals("watches", 2.0, async || world.watches().await).await;
         detour.link.set(Mode::FreezeAnswers);

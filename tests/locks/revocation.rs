@@ -9,7 +9,7 @@ use tenure::testing::FakeEtcd;
 use tenure::{Error, FencingToken, Guard, Loss, RevocationRequested, Session, Waiter};
 
 async fn named(world: &World, identity: &str) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(LONG).identity(identity).open().await?)
+    Ok(world.builder().ttl(LONG).identity(identity).open().await?)
 }
 
 /// It is not asked, although everything that etcd has to say to it has been said.

@@ -262,7 +262,7 @@ async fn a_try_for_a_while_waits_for_its_turn() -> TestResult {
 #[tokio::test]
 async fn a_key_tells_whether_it_reads_or_writes() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = Session::builder(world.etcd.client().await?).identity("api-7").open().await?;
+        let session = world.builder().identity("api-7").open().await?;
         let (lock, lease) = (session.rwlock("jobs/config"), session.lease_id());
         assert_eq!(lock.name(), "jobs/config");
         let says = async |guard: &Guard, kind: &str| -> TestResult {

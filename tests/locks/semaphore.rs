@@ -185,7 +185,7 @@ async fn a_try_takes_what_is_there_or_nothing() -> TestResult {
 #[tokio::test]
 async fn a_key_tells_its_weight_and_the_capacity() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = Session::builder(world.etcd.client().await?).identity("api-7").open().await?;
+        let session = world.builder().identity("api-7").open().await?;
         for (permits, n) in [(4, 3), (1, 1)] {
             let semaphore = session.semaphore("jobs/gpu", permits);
             assert_eq!((semaphore.name(), semaphore.permits()), ("jobs/gpu", permits));

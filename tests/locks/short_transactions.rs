@@ -33,7 +33,7 @@ async fn a_leader_lists_and_passes_over_more_candidates_than_fit_into_a_transact
         let term = leader.election("office").campaign("").await?;
         let mut candidates = JoinSet::new();
         for identity in &identities {
-            let session = Session::builder(world.client()).ttl(LONG).identity(identity).open().await?;
+            let session = world.builder().ttl(LONG).identity(identity).open().await?;
             let mut ticket = session.election("office").enqueue("").await?;
             candidates.spawn(async move { (session.identity().to_owned(), ticket.granted().await) });
         }

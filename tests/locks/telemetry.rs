@@ -110,7 +110,7 @@ fn listen() -> (Seen, tracing::subscriber::DefaultGuard) {
 }
 
 async fn session(world: &World) -> TestResult<Session> {
-    Ok(Session::builder(world.etcd.client().await?).ttl(common::LONG).identity("api-7").open().await?)
+    Ok(world.builder().ttl(common::LONG).identity("api-7").open().await?)
 }
 
 /// So that a trace shows what a request waited for, and by which token its writes can be told.

@@ -8,7 +8,7 @@ use tokio_stream::StreamExt as _;
 #[tokio::test]
 async fn a_viewer_sees_what_a_session_sees_and_writes_nothing() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = Session::builder(world.client()).ttl(LONG).identity("api-7").namespace("prod/").open().await?;
+        let session = world.builder().ttl(LONG).identity("api-7").namespace("prod/").open().await?;
         let viewer = Viewer::new(world.client()).namespace("prod/");
         assert!(viewer.leader("office").await?.is_none() && viewer.queue("gpu").await?.is_empty());
 
