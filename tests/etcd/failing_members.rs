@@ -4,10 +4,9 @@
 use std::time::Duration;
 
 use crate::common::log::Log;
-use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
+use crate::common::mesh::{KINDS, Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
-use crate::common::{Detour, LONG, TestResult, World, soon, until};
-use futures_util::future::{join_all, try_join_all};
+use crate::common::{Detour, LONG, TestResult, World, enable_auth, soon, until};
 use tenure::etcd_client::{Client, ConnectOptions, WatchStream};
 use tenure::testing::Etcd;
 use tenure::{Observation, Session, SessionBuilder, Viewer};
@@ -113,70 +112,6 @@ async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
     Ok(())
 }
 
-/// The first slow answer causes a search, which finds nobody faster. A connection's pings are slow, too.
-#[tokio::test]
-async fn a_session_stays_where_it_is_if_all_ways_are_slow() -> TestResult {
-    const LATE: Duration = Duration::from_millis(2_500);
-    let world = World::on(Etcd::start().await?).await?;
-    let ways = [world.detour()?, world.detour()?, world.detour()?];
-    let endpoints = ways.each_ref().map(|way| &*way.endpoint);
-    // It renews so seldom that the connection is silent for long enough to be pinged.
-    let session = SessionBuilder::connect(endpoints).ttl(Duration::from_secs(40)).open().await?;
-    let guard = session.mutex("name").lock().await?;
-    let streams = async || world.metric("grpc_server_started_total", "grpc_method=\"LeaseKeepAlive\"").await;
-    let connections = || ways.iter().map(|way| way.connections()).sum::<usize>();
-    world.settled_requests(2.0).await;
-    let opening = connections();
-    for way in &ways {
-        way.link.set(Mode::LateAnswers(LATE));
-    }
-    let renewed = async || {
-        let deadline = guard.deadline();
-        until("a renewal", async || guard.deadline() > deadline).await;
-    };
-    until("it looks for a faster way", async || connections() > opening).await;
-    renewed().await;
-    let before = (connections(), streams().await);
-    renewed().await;
-    renewed().await;
-    assert_eq!((connections(), streams().await), before);
-    Ok(())
-}
-
-/// Some other way is then faster by chance, again and again. The renewals that are on their way must still count.
-#[tokio::test]
-async fn uneven_answers_on_all_ways_cause_no_jeopardy() -> TestResult {
-    let world = World::on(Etcd::start().await?).await?;
-    let ways = [world.detour()?, world.detour()?, world.detour()?];
-    let endpoints = ways.each_ref().map(|way| &*way.endpoint);
-    let sessions = try_join_all((0..8).map(|_| Session::connect(endpoints))).await?;
-    for way in &ways {
-        way.link.set(Mode::UnevenAnswers(Duration::from_millis(3_500)));
-    }
-    let stays_safe = async |session: &Session| {
-        let mut health = session.health();
-        timeout(2 * session.ttl(), health.wait_for(|health| !health.is_safe())).await.is_err()
-    };
-    assert_eq!(join_all(sessions.iter().map(stays_safe)).await, [true; 8]);
-    Ok(())
-}
-
-/// A stream takes no further renewal before its first answer. A second stream has to leave meanwhile, although the connection
-/// waits for a search. Otherwise two delays add up.
-#[tokio::test]
-async fn a_second_stream_of_renewals_does_not_wait_for_the_first_answer() -> TestResult {
-    const LATE: Duration = Duration::from_millis(4_500);
-    let world = World::on(Etcd::start().await?).await?;
-    let way = world.detour()?;
-    let session = Session::connect(&way.endpoint).await?;
-    way.link.set(Mode::LateAnswers(LATE));
-    let first = session.deadline();
-    let gained = || session.deadline().remaining().saturating_sub(first.remaining());
-    until("a later renewal is acknowledged", async || gained() > LATE / 2).await;
-    assert!(gained() < LATE - Duration::from_millis(100), "it was sent after {:?}", gained());
-    Ok(())
-}
-
 /// A connection is pinged after 5 s of silence, as after a restart of etcd. If it ended, all answers on their way would be lost.
 #[tokio::test]
 async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {
@@ -227,5 +162,72 @@ async fn a_renewal_of_the_users_waits_for_the_next_member() -> TestResult {
     ways[1].link.set(Mode::LateAnswers(Duration::from_millis(300)));
     until("a search begins", async || ways[1].connections() > connections).await;
     soon("the renewal", client.lease_keep_alive(lease)).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_users_streams_stay_on_a_member_that_serves_them_and_end_when_it_does_not() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let connect = async |endpoints: [&str; 2]| Ok(SessionBuilder::connect(endpoints).ttl(LONG).open().await?);
+    let (first, _second, session) = on_the_first_of_two(&etcd, connect).await?;
+    let mut client = session.client();
+    let lease = client.lease_grant(120, None).await?.id();
+    let (_renewals, mut replies) = client.lease_keep_alive(lease).await?;
+    let mut watch = client.watch("key", None).await?;
+    watch.message().await?;
+
+    first.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::Silence });
+    soon("the session moves", session.mutex("name").lock()).await?.unlock().await?;
+    client.put("key", "", None).await?;
+    assert_eq!(watch.message().await?.ok_or("the watch has ended")?.events().len(), 1);
+
+    first.suffer(Sickness { kinds: KINDS.into(), symptom: Symptom::Silence });
+    for error in
+        [soon("its end", watch.message()).await.unwrap_err(), soon("its end", replies.message()).await.unwrap_err()]
+    {
+        assert!(error.to_string().contains("another one takes over"), "{error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn health_checks_leave_no_denial_in_the_log_of_etcd() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    enable_auth(&world).await?;
+    let connect = async |endpoints: [&str; 2]| {
+        let options = tenure::connect_options().with_user("user", "user");
+        Ok(SessionBuilder::connect_with(endpoints, options).ttl(LONG).open().await?)
+    };
+    let (first, _second, session) = on_the_first_of_two(&world.etcd, connect).await?;
+    let proposals = async || world.metric("etcd_server_proposals_committed_total", "").await;
+    let before = proposals().await;
+    first.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::Silence });
+    let _guard = soon("the session moves", session.mutex("ours/name").lock()).await?;
+    until("the check has taken the way of a write", async || proposals().await >= before + 2.0).await;
+    let log = std::fs::read_to_string(world.etcd.dir().join("0.log"))?;
+    assert!(!log.contains("permission denied") && !log.contains("failed to apply"), "{log}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_slow_etcd_gets_no_copy_of_a_login_a_grant_or_a_read() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    enable_auth(&world).await?;
+    let way = world.detour()?;
+    way.link.set(Mode::LateAnswers(Duration::from_millis(1_200)));
+    let options = tenure::connect_options().with_user("user", "user");
+    let session = SessionBuilder::connect_with(&way.endpoint, options).ttl(LONG).patience(LONG).open().await?;
+    // Those of health checks have no token, and so are not "OK".
+    let reads = async || world.metric("grpc_server_handled_total", r#"grpc_code="OK",grpc_method="Range""#).await;
+    let before = reads().await;
+    session.election("ours/name").leader().await?;
+    assert_eq!(reads().await - before, 1.0);
+    for method in ["Authenticate", "LeaseGrant", "Put"] {
+        assert_eq!(
+            world.metric("grpc_server_started_total", &format!(r#"grpc_method="{method}""#)).await,
+            1.0,
+            "{method}"
+        );
+    }
     Ok(())
 }

@@ -248,3 +248,22 @@ async fn the_guides_check_for_haproxy_passes_while_the_database_is_full() -> Tes
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     Ok(())
 }
+
+/// The connection is well, and every third request on it hangs. Only a copy of the request gets round that.
+#[tokio::test]
+async fn requests_are_hedged_behind_a_proxy_that_spreads_them() -> TestResult {
+    if Nginx.is_missing() {
+        return Ok(());
+    }
+    let world = World::on(Etcd::start().await?).await?;
+    let ways = [world.detour()?, world.detour()?, world.detour()?];
+    let servers = ways.each_ref().map(|way| format!("server {};", way.endpoint)).concat();
+    let server = format!("server {{ listen {LISTEN} http2; location / {{ grpc_pass grpc://etcd; }} }}");
+    let nginx = Nginx.start(&format!("upstream etcd {{ {servers} }} {server}")).await?;
+    ways[1].link.set(Mode::Freeze);
+    let session = open(std::slice::from_ref(&nginx.endpoint)).await?;
+    for _ in 0..6 {
+        assert!(session.election("name").leader().await?.is_none());
+    }
+    Ok(())
+}

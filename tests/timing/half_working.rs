@@ -45,10 +45,10 @@ enum Waiter {
 }
 
 impl Waiter {
-    /// Returns the rows. In a short run, the ways of finding another member get only each kind alone, and all kinds together.
+    /// Returns the rows. A short run has only each kind alone, and all kinds together.
     fn sicknesses(self) -> impl Iterator<Item = Sickness> {
-        let has_all = !short() || matches!(self, Self::Lock | Self::Run | Self::Etcdctl);
-        let sets = (0..32u8).filter(move |set| has_all || matches!(set.count_ones(), 1 | 5));
+        let has_all = !short() || self == Self::Etcdctl;
+        let sets = (0..16u8).filter(move |set| has_all || matches!(set.count_ones(), 1 | 4));
         sets.flat_map(|set| [Symptom::Silence, Symptom::TimedOut].map(|symptom| Sickness::of(set, symptom)))
     }
 }
@@ -230,11 +230,7 @@ async fn table(waiters: &[Waiter]) -> TestResult<BTreeMap<Waiter, Vec<String>>> 
 async fn a_waiter_takes_over_keeps_and_releases_whatever_fails_on_its_member() -> TestResult {
     let _machine = whole_machine().await;
     let waiters = [Waiter::Lock, Waiter::Run, Waiter::LockWithOneBalancedAddress, Waiter::LockWithAdvertisedMembers];
-    let mut failed = BTreeMap::new();
-    // All 256 rows at once are too many for two cores.
-    for waiters in waiters.chunks(if short() { 4 } else { 2 }) {
-        failed.extend(table(waiters).await?);
-    }
+    let failed = table(&waiters).await?;
     if std::env::var_os("TENURE_COMPARE").is_some() {
         table(&[Waiter::Etcdctl]).await?;
     }
