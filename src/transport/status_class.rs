@@ -5,7 +5,7 @@ use std::error::Error as _;
 use http::{Response, StatusCode, header::CONTENT_TYPE};
 use tonic::{Code, Status, body::Body};
 
-use crate::error::NO_MEMBER;
+use crate::error::{NO_MEMBER, shows_wrong_setting};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StatusClass {
@@ -35,6 +35,13 @@ impl StatusClass {
             (false, _) => Self::Foreign,
         }
     }
+}
+
+/// Returns the `latest` failure, unless only the `earlier` one says why connections break. With TLS 1.3, the server refuses a
+/// certificate after the handshake, and the client may see only that the connection is closed.
+pub(super) fn most_telling(latest: Status, earlier: Option<Status>) -> Status {
+    let says_little = StatusClass::of(&latest) == StatusClass::Broken && !shows_wrong_setting(&latest);
+    earlier.filter(|earlier| says_little && shows_wrong_setting(earlier)).unwrap_or(latest)
 }
 
 fn is_of_etcd(status: &Status) -> bool {

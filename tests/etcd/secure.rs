@@ -283,3 +283,25 @@ async fn a_session_without_tls_options_trusts_the_roots_of_the_system() -> TestR
     assert!(other.contains("not trusted") && none.contains("not trusted"), "{other} {none}");
     Ok(())
 }
+
+/// With TLS 1.3, the refusal of a client certificate races with the end of the connection.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_certificate_is_never_transient_although_a_member_is_down() -> TestResult {
+    let etcd = Secure::start("127.0.0.1", &["--client-cert-auth", "--trusted-ca-file=ca.pem"], |_| ()).await?;
+    let down = Port::reserve()?;
+    let endpoints = [format!("https://{}", etcd.address), format!("https://{}", down.address)];
+    let trusting = |ca| TestResult::Ok(TlsOptions::new().ca_certificate(Certificate::from_pem(etcd.read(ca)?)));
+    let stranger = Identity::from_pem(etcd.read("stranger.pem")?, etcd.read("stranger.key")?);
+    for (tls, says) in [
+        (trusting("ca.pem")?, "refuses the client certificate"),
+        (trusting("ca.pem")?.identity(stranger), "refuses the client certificate"),
+        (trusting("other-ca.pem")?, "not trusted"),
+    ] {
+        let open = |_| Session::connect_with(&endpoints, tenure::connect_options().with_tls(tls.clone()));
+        for opened in futures_util::future::join_all((0..10).map(open)).await {
+            let error = opened.unwrap_err();
+            assert!(!error.is_transient() && error.to_string().contains(says), "{error}");
+        }
+    }
+    Ok(())
+}
