@@ -7,7 +7,6 @@ use std::process::{ExitStatus, Stdio};
 use crate::common::port::Port;
 use crate::common::{LONG, TestResult, disable_auth, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
-use tenure::Session;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};

@@ -613,9 +613,8 @@ fn a_busy_blocking_pool_costs_only_the_file() -> TestResult {
                 tokio::time::advance(Duration::from_millis(1)).await;
             }
         };
-        let opening = async {
-            TestResult::Ok(tenure::SessionBuilder::connect(etcd.endpoints()).lease_dir(dir.path()).open().await?)
-        };
+        let opening =
+            async { TestResult::Ok(Session::builder(etcd.client().await?).lease_dir(dir.path()).open().await?) };
         let _session = tokio::select! { session = opening => session?, never = clock => never };
         assert_eq!(count(&log, "the lease has no file"), 1);
         Ok(())

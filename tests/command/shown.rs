@@ -5,7 +5,6 @@ use std::process::Stdio;
 use super::cli::{Running, code, json_of, output, program, refusal, tenure};
 use crate::common::{LONG, TestResult, World, equals, get, on_etcd, soon, tools, until};
 use serde_json::{Value, json};
-use tenure::Session;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio_util::sync::CancellationToken;

@@ -27,8 +27,6 @@ pub(crate) enum Mode {
     FreezeAnswers,
     /// Every answer takes so long. It does not matter how many there are.
     LateAnswers(Duration),
-    /// Every answer takes a random time, from a quarter of this to all of it. Their order stays.
-    UnevenAnswers(Duration),
     /// All connections break, and no new one is made.
     Cut,
 }
@@ -143,9 +141,6 @@ async fn pump(
                 Mode::Slow(pause) => (CHUNK, pause, Duration::ZERO),
                 Mode::Trickle(pause) => (PIECE, pause, Duration::ZERO),
                 Mode::LateAnswers(delay) if way == Way::Back => (CHUNK, Duration::ZERO, delay),
-                Mode::UnevenAnswers(most) if way == Way::Back => {
-                    (CHUNK, Duration::ZERO, most.mul_f64(0.25 + 0.75 * fastrand::f64()))
-                }
                 _ => (CHUNK, Duration::ZERO, Duration::ZERO),
             };
             for piece in buffer[..read].chunks(piece) {

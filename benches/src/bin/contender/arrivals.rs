@@ -20,7 +20,6 @@ use crate::clock::{self, millis, now};
 use crate::distribution::Distribution;
 use crate::probe::Probe;
 
-const SESSIONS_PER_CONNECTION: usize = 100;
 /// The holder keeps its lease, whatever happens to the others.
 const HOLDER_TTL: Duration = Duration::from_secs(600);
 /// Not shorter, since a probe costs etcd processor time too.

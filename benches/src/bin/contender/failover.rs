@@ -36,7 +36,7 @@ pub async fn lead(LeadOptions { settings, name, elections }: LeadOptions) -> Res
     let mut sessions = Vec::new();
     let mut terms = Vec::new();
     for index in 0..elections {
-        let session = bench.session(index).await?;
+        let session = bench.session().await?;
         terms.push(session.election(format!("{name}-{index}")).campaign("old").await?);
         sessions.push(session);
         // So that they are killed at different times since their last renewal.
@@ -66,7 +66,7 @@ pub async fn run(bench: &mut Bench, elections: usize, ttl: u64) -> Result<()> {
         let mut next = JoinSet::new();
         let mut sessions = Vec::new();
         for index in 0..elections {
-            let session = bench.session(index).await?;
+            let session = bench.session().await?;
             let election = session.election(format!("{name}-{index}"));
             let mut ticket = election.enqueue("new").await?;
             let mut observations = election.observe().await?;

@@ -24,7 +24,7 @@ pub struct Options {
 
 pub async fn run(Options { settings, n }: Options) -> Result<()> {
     let mut bench = Bench::open(settings, "keys").await?;
-    let session = bench.session(0).await?;
+    let session = bench.session().await?;
     let lease = session.lease_id();
     let keys: Vec<_> = (0..n).map(|number| bench.name(&format!("keys/{lease:x}-{number:x}"))).collect();
 
