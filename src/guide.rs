@@ -1,54 +1,17 @@
-#![doc = include_str!("guide/contents.md")]
+// The pages link to files. Of two definitions of a link the first one counts, so `links.md` leads rustdoc to items instead.
+#![doc = concat!(include_str!("guide/links.md"), include_str!("../docs/guide/README.md"))]
 
-#[doc = include_str!("guide/choosing.md")]
-pub mod choosing {}
+macro_rules! pages {
+    ($($page:ident),*) => {$(
+        #[doc = concat!(include_str!("guide/links.md"), include_str!(concat!("../docs/guide/", stringify!($page), ".md")))]
+        pub mod $page {}
+    )*};
+}
 
-#[doc = include_str!("guide/locks.md")]
-pub mod locks {}
-
-#[doc = include_str!("guide/elections.md")]
-pub mod elections {}
-
-#[doc = include_str!("guide/leases.md")]
-pub mod leases {}
-
-#[doc = include_str!("guide/fencing.md")]
-pub mod fencing {}
-
-#[doc = include_str!("guide/mistakes.md")]
-pub mod mistakes {}
-
-#[doc = include_str!("guide/jobs.md")]
-pub mod jobs {}
-
-#[doc = include_str!("guide/partitions.md")]
-pub mod partitions {}
-
-#[doc = include_str!("guide/errors.md")]
-pub mod errors {}
-
-#[doc = include_str!("guide/testing.md")]
-pub mod testing {}
-
-#[doc = include_str!("guide/migrating.md")]
-pub mod migrating {}
-
-#[doc = include_str!("guide/direct.md")]
-pub mod direct {}
-
-#[doc = include_str!("guide/connecting.md")]
-pub mod connecting {}
-
-#[doc = include_str!("guide/observability.md")]
-pub mod observability {}
-
-#[doc = include_str!("guide/keys.md")]
-pub mod keys {}
+pages!(choosing, locks, elections, leases, fencing, mistakes);
+pages!(jobs, partitions, errors, outages, testing, migrating, direct, connecting, observability, keys);
 
 // These paths were released, so links to them must lead on.
-
-/// Moved to [Elections](crate::guide::elections#keep-your-state-after-an-outage).
-pub mod outages {}
 
 /// Moved to [Choosing a call](crate::guide::choosing), [Locks](crate::guide::locks) and [Errors](crate::guide::errors).
 pub mod questions {}

@@ -1,7 +1,6 @@
 //! Every command on a page can be typed, and every link leads somewhere.
 //!
-//! Documentation tests compile the blocks of Rust. This file checks the rest. If Go or Redis is not installed, the
-//! blocks that need it are skipped, and the output says so.
+//! Documentation tests and `tests/guide.rs` compile the blocks of Rust. This file checks the rest.
 
 mod common;
 
@@ -94,12 +93,46 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
         let rust = languages.iter().any(|language| language.starts_with("rust"));
         assert!(!rust || compiled.contains(&format!("include_str!(\"../{path}\")")), "nothing compiles {path}");
     }
-    for page in Page::all("src/guide") {
+    let tests = Page::read("tests/guide.rs").text + &Page::read("tests/blocks/tests/guide.rs").text;
+    for page in Page::all("docs/guide") {
+        let name = page.path.file_stem().ok_or("no name")?.display();
         for block in page.blocks() {
             // `tests/etcd/proxies.rs` runs the configurations of the proxies.
-            let known = ["", "no_run", "go", "redis", "nginx", "haproxy"];
-            assert!(known.contains(&block.language), "{}: ```{}", page.path.display(), block.language);
+            assert!(["rust", "sh", "nginx", "haproxy"].contains(&block.language), "{name}: ```{}", block.language);
         }
+        for number in 1..=page.text.matches("```rust").count() {
+            assert!(tests.contains(&format!("block!({name}, {number})")), "nothing compiles block {number} of {name}");
+        }
+    }
+    Ok(())
+}
+
+/// rustdoc does not warn of a link to a file, which leads nowhere there.
+#[test]
+fn every_link_of_the_guide_is_defined_for_the_web_and_for_rustdoc() {
+    let for_rustdoc = Page::read("src/guide/links.md");
+    let mut unused: BTreeSet<_> = definitions(&for_rustdoc).map(|(label, _)| label).collect();
+    let labels = unused.clone();
+    for page in Page::all("docs/guide") {
+        let path = page.path.display();
+        let mut inline = page.text.split("](").skip(1);
+        assert!(inline.all(|to| to.starts_with('#') || to.starts_with("http")), "{path}: an inline link to a file");
+        // In `[text][label]`, the text is no label.
+        let text = page.text.replace("][", "[");
+        let used: BTreeSet<_> = labels.iter().copied().filter(|label| text.contains(&format!("[{label}]"))).collect();
+        assert_eq!(used, definitions(&page).map(|(label, _)| label).collect(), "{path}");
+        unused.retain(|label| !used.contains(label));
+    }
+    assert!(unused.is_empty(), "no page uses {unused:?}");
+}
+
+/// rustdoc checks the page of such a link, but not its heading.
+#[test]
+fn every_link_from_the_sources_to_a_heading_of_the_guide_leads_somewhere() -> TestResult {
+    let sources = sources(&Path::new(ROOT).join("src"))?;
+    let targets = sources.split("guide::").skip(1).filter_map(|rest| rest.split([')', '\n']).next()?.split_once('#'));
+    for (page, heading) in targets {
+        assert!(has_heading(&Page::read(format!("docs/guide/{page}.md")).text, heading), "{page}#{heading}");
     }
     Ok(())
 }
@@ -181,6 +214,7 @@ fn cargo(words: &[&str]) -> Option<String> {
                 }
             }
             "--path" => assert_eq!(own.next(), Some(&".")),
+            "--manifest-path" => assert!(Path::new(ROOT).join(own.next()?).is_file()),
             "--edges" => assert_eq!(own.next(), Some(&"normal,build")),
             "--open" | "--no-deps" | "--all-features" => {}
             other => return Some(format!("{other} is not looked at here")),
@@ -221,7 +255,7 @@ fn every_command_line_can_be_typed() {
             block.lines.iter().filter(|line| !line.is_empty()).for_each(|line| look(page, line));
         }
     }
-    for page in pages().into_iter().chain(Page::all("src/guide")) {
+    for page in pages().into_iter().chain(Page::all("docs/guide")) {
         let typed = |span: &&str| ["cargo ", "scripts/", "tenure "].iter().any(|begin| span.starts_with(begin));
         page.spans().into_iter().filter(typed).for_each(|span| look(&page, span));
     }
@@ -297,26 +331,16 @@ async fn the_dependencies_that_the_readme_shows_are_a_manifest() -> TestResult {
     Ok(())
 }
 
-/// Links to items and pages of the documentation, and to files.
 #[test]
 fn every_link_leads_somewhere() -> TestResult {
-    let sources = sources(&Path::new(ROOT).join("src"))?;
     let mut found = 0;
-    for page in pages().into_iter().chain(Page::all("src/guide")).chain(Page::all("docs/guide")) {
-        for target in page.text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).chain(references(&page)) {
-            let there = if let Some(item) = target.strip_prefix("https://docs.rs/tenure/latest/tenure/") {
-                documented(item, &sources)
-            } else if let Some(file) = target.strip_prefix("https://docs.rs/crate/tenure/latest/source/") {
-                Path::new(ROOT).join(file).exists()
-            } else if target.contains("::") || target.starts_with("http") {
-                continue; // rustdoc's, or others'
-            } else {
-                let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-                let path = page.path.parent().ok_or("no folder")?.join(file);
-                let path = if file.is_empty() { &page.path } else { &path };
-                let has = |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line) == heading);
-                path.exists() && (heading.is_empty() || has(fs::read_to_string(path)?))
-            };
+    for page in pages().into_iter().chain(Page::all("docs/guide")) {
+        let inline = page.text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+        for target in inline.chain(definitions(&page).map(|(_, to)| to)).filter(|to| !to.starts_with("http")) {
+            let (file, heading) = target.split_once('#').unwrap_or((target, ""));
+            let path = page.path.parent().ok_or("no folder")?.join(file);
+            let path = if file.is_empty() { &page.path } else { &path };
+            let there = path.exists() && (heading.is_empty() || has_heading(&fs::read_to_string(path)?, heading));
             found += 1;
             assert!(there, "{}: {target} leads nowhere", page.path.display());
         }
@@ -325,12 +349,11 @@ fn every_link_leads_somewhere() -> TestResult {
     Ok(())
 }
 
-/// The pages in `src/guide` are for rustdoc. `docs/guide` has them for everybody else.
 #[test]
 fn the_readme_links_to_readable_files_of_the_package() {
     let (readme, manifest) = (Page::read("README.md"), Page::read("Cargo.toml"));
     let excluded = manifest.text.split("\nexclude = [").nth(1).and_then(|rest| rest.split(']').next());
-    for path in excluded.expect("there is a list").split('"').skip(1).step_by(2).chain(["src/guide"]) {
+    for path in excluded.expect("there is a list").split('"').skip(1).step_by(2) {
         assert!(!readme.text.contains(&format!("]({path}")), "README.md links to {path}");
     }
 }
@@ -349,28 +372,18 @@ fn the_figures_of_the_readme_are_rows_of_the_page_on_speed() {
     }
 }
 
-/// `[name]: target`
-fn references(page: &Page) -> impl Iterator<Item = &str> {
-    page.text.lines().filter(|line| line.starts_with('[')).filter_map(|line| line.split_once("]: ")).map(|(_, to)| to)
+/// `[label]: target`
+fn definitions(page: &Page) -> impl Iterator<Item = (&str, &str)> {
+    page.text.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: ")).filter(|(_, to)| !to.contains(' '))
+}
+
+fn has_heading(text: &str, heading: &str) -> bool {
+    text.lines().any(|line| line.starts_with('#') && anchor(line) == heading)
 }
 
 fn anchor(heading: &str) -> String {
     let words = heading.trim_start_matches(['#', ' ']).to_lowercase();
     words.replace(' ', "-").chars().filter(|c| c.is_alphanumeric() || *c == '-').collect()
-}
-
-/// `struct.Mutex.html#method.lock`, `guide/ttl/`, `testing/struct.Etcd.html`
-fn documented(item: &str, sources: &str) -> bool {
-    if let Some(page) = item.strip_prefix("guide/") {
-        let page = page.split('/').next().unwrap_or_default();
-        return sources.contains(&format!("pub mod {page} {{}}"));
-    }
-    let item = item.rsplit('/').next().unwrap_or_default();
-    let (item, method) = item.split_once("#method.").map_or((item, None), |(item, method)| (item, Some(method)));
-    let mut parts = item.split('.');
-    let (Some(kind), Some(name), Some("html")) = (parts.next(), parts.next(), parts.next()) else { return false };
-    let declared = [" ", "<", "(", ";"].iter().any(|end| sources.contains(&format!("pub {kind} {name}{end}")));
-    declared && method.is_none_or(|method| is_function(method, sources))
 }
 
 fn is_function(name: &str, sources: &str) -> bool {
@@ -382,7 +395,7 @@ fn is_function(name: &str, sources: &str) -> bool {
 #[test]
 fn every_call_to_choose_from_is_a_public_function() -> TestResult {
     let sources = sources(&Path::new(ROOT).join("src"))?;
-    let page = Page::read("src/guide/choosing.md");
+    let page = Page::read("docs/guide/choosing.md");
     let ends = page.spans().into_iter().flat_map(|span| span.match_indices('(').map(move |(at, _)| &span[..at]));
     let calls: BTreeSet<_> =
         ends.filter_map(|before| before.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next()).collect();
@@ -431,74 +444,10 @@ fn the_architecture_page_names_files_and_functions_that_exist() -> TestResult {
 /// Whoever reads about an item learns which example shows it.
 #[test]
 fn the_documentation_names_every_example() -> TestResult {
-    let sources = sources(&Path::new(ROOT).join("src"))?;
+    let sources = sources(&Path::new(ROOT).join("src"))? + &sources(&Path::new(ROOT).join("docs/guide"))?;
     for file in fs::read_dir(Path::new(ROOT).join("examples"))? {
         let name = file?.path().file_stem().and_then(|name| name.to_str()).ok_or("no name")?.to_owned();
-        assert!(name == "common" || sources.contains(&format!("--example {name}`")), "nothing in src/ names {name}");
+        assert!(name == "common" || sources.contains(&format!("--example {name}`")), "no page names {name}");
     }
-    Ok(())
-}
-
-/// A program on PATH, or where the bench has put it.
-fn tool(name: &str, elsewhere: &str) -> Option<PathBuf> {
-    let folders = env::var_os("PATH").map(|path| env::split_paths(&path).collect::<Vec<_>>()).unwrap_or_default();
-    let elsewhere = Path::new(ROOT).join("target").join(elsewhere);
-    folders.into_iter().chain([elsewhere]).map(|folder| folder.join(name)).find(|path| path.is_file())
-}
-
-fn guides(language: &str) -> Vec<String> {
-    let pages = Page::all("src/guide");
-    let blocks = pages.iter().flat_map(Page::blocks).filter(|block| block.language == language);
-    blocks.map(|block| block.lines.join("\n")).collect()
-}
-
-/// Skipped where there is no Go.
-#[test]
-fn the_go_before_is_go() -> TestResult {
-    let blocks = guides("go");
-    assert!(!blocks.is_empty());
-    let Some(gofmt) = tool("gofmt", "peers/go/toolchain/go/bin") else {
-        common::skip("no gofmt here");
-        return Ok(());
-    };
-    let dir = tempfile::tempdir()?;
-    for (index, block) in blocks.iter().enumerate() {
-        let file = dir.path().join(format!("before{index}.go"));
-        let text = format!("package before\n\n{block}\n");
-        fs::write(&file, &text)?;
-        let output = Command::new(&gofmt).arg("-e").arg(&file).output()?;
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(String::from_utf8(output.stdout)?, text, "gofmt writes it in another way");
-    }
-    Ok(())
-}
-
-/// Locked, taken for somebody else, and given back. Skipped where there is no Redis.
-#[tokio::test]
-async fn the_redis_before_is_a_lock() -> TestResult {
-    let blocks = guides("redis");
-    let [block] = blocks.as_slice() else { return Err("one block".into()) };
-    let (Some(server), Some(cli)) = (tool("redis-server", "peers"), tool("redis-cli", "peers")) else {
-        common::skip("no redis-server here");
-        return Ok(());
-    };
-    let dir = tempfile::tempdir()?;
-    let socket = dir.path().join("redis.sock");
-    let mut redis = tokio::process::Command::new(server);
-    redis.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
-    let _redis = redis.current_dir(dir.path()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
-    let send = async |line: &str| -> TestResult<String> {
-        let mut cli = Command::new(&cli);
-        // redis-cli splits a line that it reads as it should be typed.
-        let mut cli = cli.arg("-s").arg(&socket).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        std::io::Write::write_all(&mut cli.stdin.take().ok_or("no input")?, format!("{line}\n").as_bytes())?;
-        Ok(String::from_utf8(cli.wait_with_output()?.stdout)?.trim().to_owned())
-    };
-    common::until("Redis answers", async || send("PING").await.is_ok_and(|reply| reply == "PONG")).await;
-    let [lock, unlock] = block.lines().collect::<Vec<_>>()[..] else { return Err("two lines".into()) };
-    assert_eq!(send(lock).await?, "OK");
-    assert_eq!(send(lock).await?, "", "it was taken twice");
-    assert_eq!(send(&unlock.replace("7f3a9c", "another")).await?, "0");
-    assert_eq!(send(unlock).await?, "1");
     Ok(())
 }

@@ -33,6 +33,14 @@ jobs:
       - run: rustup toolchain install "$LINTS" --profile minimal --component clippy,rustfmt
       - run: rustup run "$LINTS" scripts/check --all
 
+  guide:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/setup
+      - run: cargo test --manifest-path tests/blocks/Cargo.toml
+
   oldest-rust:
     runs-on: ubuntu-latest
     timeout-minutes: 30

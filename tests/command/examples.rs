@@ -122,17 +122,6 @@ async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
     Ok(())
 }
 
-#[test]
-fn the_guide_shows_the_whole_programs_as_they_are() -> TestResult {
-    for (page, example) in [("locks", "within"), ("elections", "ready"), ("jobs", "nightly")] {
-        let text = fs::read_to_string(format!("{ROOT}/src/guide/{page}.md"))?;
-        let source = fs::read_to_string(format!("{ROOT}/examples/{example}.rs"))?;
-        let (_comment, code) = source.split_once("\n\n").ok_or("no code")?;
-        assert!(text.contains(code), "src/guide/{page}.md differs from examples/{example}.rs");
-    }
-    Ok(())
-}
-
 fn command_on(etcd: &Etcd, example: &str) -> Command {
     let mut command = command(example);
     command.env("ETCD_ENDPOINTS", &etcd.endpoints()[0]);

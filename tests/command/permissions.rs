@@ -111,7 +111,7 @@ struct Access {
 
 /// The table of the guide: operations, and what each needs below each of the [`PREFIXES`].
 fn table() -> Vec<(&'static str, [Access; 2])> {
-    let page = include_str!("../../src/guide/keys.md").lines();
+    let page = include_str!("../../docs/guide/keys.md").lines();
     let rows =
         page.skip_while(|line| !line.starts_with("| operation ")).skip(2).take_while(|line| line.starts_with('|'));
     let access = |cell: &str| Access { read: cell.contains("read"), write: cell.contains("write") };

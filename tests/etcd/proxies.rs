@@ -203,7 +203,7 @@ async fn follows_the_guide(program: Program) -> TestResult {
         return Ok(());
     }
     let world = World::on(Etcd::cluster(3).await?).await?;
-    let page = include_str!("../../src/guide/connecting.md");
+    let page = include_str!("../../docs/guide/connecting.md");
     let (_, block) = page.split_once(&format!("```{}\n", program.name())).ok_or("the guide has a configuration")?;
     let mut configuration = block.split("```").next().unwrap_or_default().to_owned();
     for (number, member) in (1..).zip(world.etcd.endpoints()) {
@@ -240,7 +240,7 @@ async fn the_guides_configuration_of_haproxy_works() -> TestResult {
 /// All members raise the alarm, and still serve holders and waiters.
 #[tokio::test]
 async fn the_guides_check_for_haproxy_passes_while_the_database_is_full() -> TestResult {
-    let page = include_str!("../../src/guide/connecting.md");
+    let page = include_str!("../../docs/guide/connecting.md");
     let path = page.lines().find_map(|line| line.trim().strip_prefix("option httpchk GET ")).ok_or("it has a check")?;
     let etcd = Etcd::start().await?;
     etcd.client().await?.alarm(AlarmAction::Activate, AlarmType::Nospace, None).await?;

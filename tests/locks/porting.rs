@@ -251,7 +251,7 @@ async fn old_and_new_replicas_in_one_election() -> TestResult {
     .await
 }
 
-/// The guide's recipe for a process that was killed, with a supervisor that never starts it twice.
+/// A process was killed without a lease directory, and its supervisor never starts it twice.
 #[tokio::test]
 async fn a_restarted_process_ends_the_hold_that_it_had() -> TestResult {
     on_etcd(async |world: &World| {

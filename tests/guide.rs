@@ -1,0 +1,316 @@
+//! The guide's blocks of Rust do what their pages say. `tests/blocks` has the macro, and tests the blocks that need further crates.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use anyhow::Result;
+use guide_blocks::block;
+use tenure::testing::{Etcd, FakeEtcd};
+use tenure::{Error, Leadership, Loss, Session};
+use tokio::sync::Notify;
+use tokio::time::{Instant, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+const TTL: Duration = Duration::from_secs(10);
+
+async fn start() -> Result<(Etcd, Session)> {
+    let etcd = Etcd::start().await?;
+    let session = Session::connect(etcd.endpoints()).await?;
+    Ok((etcd, session))
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let waiting = async {
+        while !condition() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), waiting).await.expect("the condition comes true");
+}
+
+async fn value(session: &Session, key: &str) -> Result<String> {
+    Ok(session.client().get(key, None).await?.kvs().iter().map(|kv| String::from_utf8_lossy(kv.value())).collect())
+}
+
+async fn reindex() -> Result<()> {
+    Ok(())
+}
+
+#[expect(dead_code, reason = "they name hosts and directories of the reader, or take a signal")]
+async fn these_are_only_compiled(endpoints: &str, shutdown: CancellationToken) -> Result<()> {
+    block!(connecting, 1);
+    block!(connecting, 2);
+    block!(connecting, 3);
+    block!(leases, 1);
+    block!(elections, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_form_of_a_mutex_gets_a_free_lock() -> Result<()> {
+    let etcd = Etcd::start().await?;
+    let endpoints = etcd.endpoints();
+    block!(direct, 1);
+    block!(locks, 1);
+    assert_eq!(value(&session, "index/pages").await?, "42");
+    block!(locks, 2);
+    let mutex = session.mutex("jobs/reindex");
+    block!(mistakes, 4);
+    assert!(ran.is_some());
+    let mut progress = interval(Duration::from_secs(1));
+    block!(locks, 7);
+    Ok(guard.unlock().await?)
+}
+
+#[tokio::test]
+async fn a_duration_a_deadline_and_a_cancellation_end_a_wait() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    let mutex = session.mutex("name");
+    let _held = mutex.lock().await?;
+    let deadline = Instant::now();
+    let cancel = CancellationToken::new();
+    block!(locks, 3);
+    assert!(guard.is_none());
+    block!(locks, 4);
+    assert!(guard.is_none());
+    let stop = cancel.clone();
+    tokio::spawn(async move { stop.cancel() });
+    block!(locks, 5);
+    assert!(guard.is_none());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_cancellation_ends_the_work_and_frees_the_lock() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    let mutex = session.mutex("name");
+    let deadline = Instant::now() + TTL;
+    let cancel = CancellationToken::new();
+    let reindex = || {
+        cancel.cancel();
+        pending::<Result<()>>()
+    };
+    block!(locks, 6);
+    assert!(cancel.is_cancelled() && mutex.try_lock_for(TTL).await?.is_some());
+    Ok(())
+}
+
+#[tokio::test]
+async fn readers_and_permits_share() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    block!(locks, 8);
+    reader.unlock().await?;
+    let _writer = writer.granted().await?;
+    assert!(config.try_read().await?.is_none());
+
+    block!(locks, 9);
+    let other = session.semaphore("gpu", 6).acquire().await;
+    assert!(matches!(other, Err(Error::CapacityMismatch { stored: 4, asked: 6 })), "{other:?}");
+    drop([one, three]);
+    Ok(())
+}
+
+#[test]
+fn a_program_without_async_code_locks() -> Result<()> {
+    let outer = tokio::runtime::Runtime::new()?;
+    let etcd = outer.block_on(Etcd::start())?;
+    let endpoints = etcd.endpoints();
+    block!(locks, 10);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_step_hangs_makes_room() -> Result<()> {
+    async fn step(begun: &Notify, _: &Leadership) {
+        begun.notify_one();
+        pending().await
+    }
+    let session = FakeEtcd::new().session(TTL).await?;
+    let shutdown = CancellationToken::new();
+    let state = Arc::new(Notify::new());
+    let begun = state.clone();
+    block!(elections, 1);
+    begun.notified().await;
+    assert!(is_leader());
+    block!(elections, 4);
+    let _next = timeout(4 * TTL, session.election("scheduler").campaign("next")).await??;
+    assert!(!is_leader());
+    shutdown.cancel();
+    Ok(running.await??)
+}
+
+#[tokio::test]
+async fn a_single_term_ends_with_its_service() -> Result<()> {
+    async fn serve(_: &Leadership) -> Result<()> {
+        Ok(())
+    }
+    let (_etcd, session) = start().await?;
+    let shutdown = CancellationToken::new();
+    block!(elections, 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_loss_skips_the_last_lines_of_the_work_but_not_drop() -> Result<()> {
+    static IS_LEADER: AtomicBool = AtomicBool::new(false);
+    fn start_consumers() {
+        IS_LEADER.store(true, SeqCst);
+    }
+    fn stop_consumers() {
+        IS_LEADER.store(false, SeqCst);
+    }
+    let (_etcd, session) = start().await?;
+    let election = session.election("scheduler");
+    for (has_drop, is_lost) in [(false, false), (false, true), (true, false), (true, true)] {
+        let shutdown = CancellationToken::new();
+        let leading = async {
+            if has_drop {
+                block!(mistakes, 2);
+            } else {
+                block!(mistakes, 1);
+            }
+            anyhow::Ok(())
+        };
+        let ending = async {
+            until(|| IS_LEADER.load(SeqCst)).await;
+            let _next = session.election("scheduler").enqueue("next").await?;
+            if is_lost {
+                election.force_release(election.term().expect("it leads").token()).await?;
+                until(|| election.term().is_none()).await;
+            }
+            shutdown.cancel();
+            Ok(())
+        };
+        tokio::try_join!(leading, ending)?;
+        assert_eq!(IS_LEADER.swap(false, SeqCst), is_lost && !has_drop);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_guard_without_a_variable_protects_nothing() -> Result<()> {
+    let (etcd, session) = start().await?;
+    let mutex = session.mutex("name");
+    let other = Session::connect(etcd.endpoints()).await?.mutex("name");
+    let work = async || assert!(matches!(other.try_with_for(TTL, async |_| ()).await, Ok(Some(()))));
+    block!(mistakes, 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn etcd_refuses_a_late_write() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    let mut client = session.client();
+    let mutex = session.mutex("name");
+    let late = mutex.lock().await?;
+    mutex.force_release(late.token()).await?;
+    assert_eq!(late.run(pending::<()>()).await, Err(Loss::Deleted));
+    let next = mutex.lock().await?;
+    assert!(next.token() > late.token());
+    for (guard, holds) in [(late, false), (next, true)] {
+        let written = async {
+            block!(fencing, 1);
+            Ok(())
+        };
+        assert!(matches!((written.await, holds), (Ok(()), true) | (Err(Error::Lost(_)), false)));
+        block!(fencing, 2);
+        assert_eq!(is_written, holds);
+        assert_eq!(client.txn(Txn::new().when([guard.compare()])).await?.succeeded(), holds);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn state_is_kept_after_an_outage_unless_another_has_held() -> Result<()> {
+    block!(outages, 1);
+    let etcd = Etcd::start().await?;
+    let session = etcd.session(Duration::from_secs(5)).await?;
+    let mutex = session.mutex("scheduler");
+    let first = mutex.lock().await?;
+    assert!(!take_over(&first, None).await?);
+
+    etcd.pause(0)?;
+    block!(leases, 2);
+    assert!(first.is_valid(), "jeopardy ends no lock");
+    first.lost().await;
+    etcd.resume(0)?;
+
+    let second = mutex.lock().await?;
+    assert!(take_over(&second, Some(first.token())).await?);
+    let last = Some(second.token());
+    second.unlock().await?;
+    mutex.with(async |another| take_over(another, None).await).await??;
+
+    let third = mutex.lock().await?;
+    assert!(take_over(&first, last).await.is_err(), "a former holder has changed the record");
+    assert!(!take_over(&third, last).await?);
+    assert!(!take_over(&third, last).await?, "a repeated call keeps stale state");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_whose_reply_was_lost_is_applied_once() -> Result<()> {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    let guard = session.mutex("billing").lock().await?;
+    sleep(Duration::from_secs(1)).await;
+    etcd.lose_next_reply();
+    block!(errors, 1);
+    assert!(!reply.succeeded(), "no reply was lost");
+    assert_eq!(session.client().get("invoices/1047", None).await?.kvs()[0].version(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_job_runs_at_once() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    let shutdown = CancellationToken::new();
+    let stop = shutdown.clone();
+    let report = |_| {
+        stop.cancel();
+        reindex()
+    };
+    block!(jobs, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_partition_saves_its_batch_at_shutdown() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    let shutdown = CancellationToken::new();
+    let stop = shutdown.clone();
+    let index_a_batch = async |index| {
+        if index == 0 {
+            stop.cancel();
+        }
+        "17"
+    };
+    block!(partitions, 1);
+    assert_eq!(value(&session, "indexed/0").await?, "17");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_migration_gives_the_old_lock_back() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    block!(migrating, 1);
+    assert_eq!(value(&session, "owners/7").await?, "");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_is_cut_off_stops_and_can_lead_again() -> Result<()> {
+    block!(testing, 1);
+    etcd.reconnect(&first);
+    etcd.disconnect(&second);
+    until(|| election.term().is_some()).await;
+    assert!(!_term.is_valid(), "two leaders");
+
+    let term = election.term().expect("it leads");
+    etcd.expire(first.lease_id());
+    assert_eq!(term.run(pending::<()>()).await, Err(Loss::Revoked));
+    Ok(())
+}
