@@ -211,6 +211,16 @@ fn the_sidecar_stays() {
     assert!(elector.words.contains(&"--stay".to_owned()));
 }
 
+/// Otherwise a pod leads on while its program is in a crash loop.
+#[test]
+fn the_sidecar_ends_if_its_program_does_not_answer() {
+    let manifests = blocks(&read("docs/kubernetes.md"), "yaml");
+    let pod = manifests.iter().find(|text| text.contains("name: elector")).expect("there is one");
+    let elector =
+        &YamlLoader::load_from_str(pod).expect("it is YAML")[0]["spec"]["template"]["spec"]["initContainers"][0];
+    assert_eq!(elector["livenessProbe"]["httpGet"]["port"].as_i64(), Some(8080));
+}
+
 /// Its slot is the date in UTC, so all clusters must start on the same date in UTC.
 #[test]
 fn the_cron_job_names_its_time_zone() {
