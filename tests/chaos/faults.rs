@@ -25,6 +25,7 @@ use crate::worker::Workload;
 pub(crate) enum Fault {
     KillMember,
     KillLeader,
+    /// To stop is to freeze, here and below.
     StopMemberBriefly,
     StopMemberForLong,
     StopLeaderForLong,
@@ -32,9 +33,11 @@ pub(crate) enum Fault {
     MoveLeader,
     FullDatabase,
     RestartProxy,
+    /// This and the next two break or slow the connections between members.
     IsolateMember,
     CutMembers,
     SlowMember,
+    /// This and the next two keep a worker from reaching etcd.
     CutWorkerFromMember,
     CutWorkerFromAll,
     FreezeWorkerFromAll,
@@ -43,17 +46,23 @@ pub(crate) enum Fault {
     KillHolder,
     KillWaiter,
     RevokeLease,
+    /// Of a session that holds, and is also next in the same queue.
     RevokeLeaseOfNext,
     DeleteHeldKey,
     DeleteWaitingKey,
     DeletePartitionKey,
     DeleteMemberKey,
+    /// All answers to a worker take up to half of the default TTL.
     SlowAnswers,
     RestartMember,
     RestartCluster,
+    /// etcd's `gateway` before one worker freezes.
     HangGateway,
+    /// Many clients use the `grpc-proxy` of one worker.
     LoadProxy,
+    /// The proxies of one worker answer some requests by themselves, before or after they have passed them on.
     ProxyAnswers,
+    /// One member fails some kinds of request, for the sessions that connect by themselves.
     HalfWorkingMember,
 }
 
