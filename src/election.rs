@@ -96,7 +96,7 @@ impl Election {
     ///
     /// At shutdown, and usually in [`step_down`](Self::step_down), a leader resigns for the candidate with the highest
     /// priority. The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
-    /// The leader waits 2 s at most for them, and then resigns in any case.
+    /// The leader waits for them for 2 s or a third of the TTL, whichever is shorter, and then resigns in any case.
     ///
     /// **After a crash, and if the work has returned or failed, the oldest candidate leads, whatever its priority.** So
     /// preferred replicas that keep failing cannot keep a healthy one from leading. The oldest candidate leads for the

@@ -110,7 +110,7 @@ impl Once {
     /// In a [schedule](Self::every), this time begins when the next slot is due, and the default is one hour.
     ///
     /// A slot costs etcd one small key and one lease for this time. etcd ends that lease. After a restart of etcd,
-    /// [clocks help](crate::guide::jobs#how-long-a-slot-is-remembered), and in doubt a slot is remembered for longer.
+    /// a slot can be [remembered for longer](crate::guide::jobs#how-long-a-slot-is-remembered).
     ///
     /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due. Its
     /// default is 7 days in a schedule, too.

@@ -14,7 +14,8 @@ use crate::session::own_key::OwnKey;
 /// what others have written to the key since.
 ///
 /// [`withdraw`](Self::withdraw) deletes the key and waits until etcd has confirmed it. Dropping the registration
-/// deletes it in the background. If the process crashes, etcd deletes the key after the TTL.
+/// deletes it in the background. If the process crashes, etcd deletes the key after the TTL, or sooner with a
+/// [`lease_dir`](crate::SessionBuilder::lease_dir).
 ///
 /// To list everybody who does the same work, use a [`Group`](crate::Group), where each member has a key of its own.
 ///

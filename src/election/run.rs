@@ -29,7 +29,8 @@ impl Election {
     }
 
     /// Sets how long the work of a [`run`](Self::run) may continue after [`ending`](Leadership::ending) has fired. The
-    /// default is 0: `run` drops the work at once. Set a longer time if the work has to save its state.
+    /// default is 0: `run` polls the work once more, and drops it. Set a longer time if the work has to save its state.
+    /// After a loss there is no grace, so [clean up in `Drop`](crate::guide::mistakes#a-flag-outlives-the-term).
     ///
     /// The work never continues after the deadline of the lease.
     pub fn grace(mut self, grace: Duration) -> Self {

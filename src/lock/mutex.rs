@@ -17,7 +17,8 @@ use crate::session::Session;
 /// mutex again while you hold it, use [`reentrant`](Self::reentrant).
 ///
 /// If this process crashes or loses its connection, others get the lock after the session's
-/// [TTL](crate::SessionBuilder::ttl). To refuse writes that a paused holder sends too late, see
+/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a crash.
+/// To refuse writes that a paused holder sends too late, see
 /// [fencing](crate::guide::fencing).
 ///
 /// Go's `concurrency.Mutex`, `etcdctl lock`, and readers and writers of an [`RwLock`](crate::RwLock) with the same name

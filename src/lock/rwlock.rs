@@ -21,7 +21,8 @@ use crate::session::Session;
 /// second `read` while a writer waits. [The guide](crate::guide::locks#read-write-locks) says what to do instead.
 ///
 /// If this process crashes or loses its connection, others get the lock after the session's
-/// [TTL](crate::SessionBuilder::ttl). To refuse writes that a paused holder sends too late, see
+/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a crash.
+/// To refuse writes that a paused holder sends too late, see
 /// [fencing](crate::guide::fencing). A paused reader can read data that the next writer has already changed; reads from
 /// etcd through [`Guard::txn`] cannot.
 ///

@@ -21,7 +21,8 @@ use crate::session::Session;
 /// that is [`Error::KindMismatch`]. If `etcdctl lock` or an election uses it, its keys count as all permits.
 ///
 /// If this process crashes or loses its connection, its permits are free after the session's
-/// [TTL](crate::SessionBuilder::ttl). A paused holder can continue after that, so for a moment more than *n* can be
+/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a crash.
+/// A paused holder can continue after the TTL, so for a moment more than *n* can be
 /// active. See [fencing](crate::guide::fencing). Several holders are valid at once, so a store must not refuse all
 /// [tokens](Guard::token) but the largest.
 ///

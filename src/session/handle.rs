@@ -29,11 +29,11 @@ use crate::error::Result;
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let etcd = tenure::testing::Etcd::start().await?;
-/// # let client = etcd.client().await?;
+/// # let endpoints = etcd.endpoints();
 /// use std::time::Duration;
-/// use tenure::Session;
+/// use tenure::SessionBuilder;
 ///
-/// let session = Session::builder(client).ttl(Duration::from_secs(5)).identity("api-7").open().await?;
+/// let session = SessionBuilder::connect(endpoints).ttl(Duration::from_secs(5)).identity("api-7").open().await?;
 /// let guard = session.mutex("jobs/reindex").lock().await?;
 /// println!("{} holds {} with token {}", session.identity(), guard.name(), guard.token());
 /// guard.unlock().await?;
@@ -72,6 +72,9 @@ impl Session {
     }
 
     /// Returns a clone of the client that the session uses; both share one connection.
+    ///
+    /// If a task blocks its thread right after it has used this client, or has dropped a request without an answer, tokio can
+    /// keep the connection waiting. Wrap the blocking part in tokio's `block_in_place`.
     #[must_use]
     pub fn client(&self) -> Client {
         self.core().client.clone()
