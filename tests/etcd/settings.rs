@@ -96,6 +96,25 @@ async fn a_wrong_file_is_named_with_what_it_holds() -> TestResult {
     Ok(())
 }
 
+/// A secret store hands its files over like this. The command reads its files for every connection, and a pipe has its content once.
+#[tokio::test]
+async fn certificates_and_keys_can_come_from_pipes() -> TestResult {
+    let etcd = Secure::start("127.0.0.1", &["--client-cert-auth", "--trusted-ca-file=ca.pem"], |_| ()).await?;
+    for script in [
+        r#"exec "$0" ls --cacert ca.pem --cert client.pem --key <(cat client.key)"#,
+        r#"exec "$0" lock --cacert <(cat ca.pem) --cert <(cat client.pem) --key <(cat client.key) name -- true"#,
+        r#"cat client.pem client.key | "$0" ls --cacert ca.pem --cert /dev/stdin --key /dev/stdin"#,
+        r#"mkfifo fifo; cat client.key >fifo & exec "$0" ls --cacert ca.pem --cert client.pem --key fifo"#,
+    ] {
+        let mut shell = Command::new("bash");
+        shell.args(["-c", script, env!("CARGO_BIN_EXE_tenure")]).current_dir(etcd.dir.path()).kill_on_drop(true);
+        shell.env("ETCDCTL_ENDPOINTS", format!("https://{}", etcd.address));
+        let (code, said) = outcome(&mut shell).await?;
+        assert_eq!(code, Some(0), "{script}: {said}");
+    }
+    Ok(())
+}
+
 /// The command prints the crate's own warning.
 #[tokio::test]
 async fn a_patient_session_says_once_why_it_waits() -> TestResult {

@@ -1,7 +1,9 @@
 //! Reads certificates, keys and passwords. An error names the flag, the file, and what the file holds instead.
 
-use std::path::Path;
-use std::{fmt, fs};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::{fmt, fs, io};
 
 use rustls::RootCertStore;
 use rustls::crypto::ring;
@@ -63,7 +65,7 @@ struct File {
 impl File {
     fn read(flag: &str, path: &Path) -> Result<Self, Failure> {
         let file = Self { name: format!("{flag} {}", path.display()), bytes: Vec::new() };
-        let bytes = fs::read(path).map_err(|error| file.wrong(error))?;
+        let bytes = read_again(path).map_err(|error| file.wrong(error))?;
         match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes) {
             [] => Err(file.wrong("the file is empty")),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] => {
@@ -86,6 +88,19 @@ impl File {
     fn wrong(&self, why: impl fmt::Display) -> Failure {
         Failure::new(USAGE, format_args!("{}: {why}", self.name))
     }
+}
+
+/// Reads a file anew, since it may have been replaced. A pipe has its content only once, so that is kept.
+fn read_again(path: &Path) -> io::Result<Vec<u8>> {
+    static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+    if path.is_file() {
+        return fs::read(path);
+    }
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    if !pipes.contains_key(path) {
+        pipes.insert(path.to_owned(), fs::read(path)?);
+    }
+    Ok(pipes[path].clone())
 }
 
 /// Says what a file holds in which `wanted` was not found. Quotes nothing of it, because it may be secret.
