@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
@@ -22,7 +22,7 @@ const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
 /// `tenure serve` on a free port.
 struct Server {
-    _child: Child,
+    child: Child,
     address: SocketAddr,
 }
 
@@ -38,7 +38,7 @@ impl Server {
         let mut lines = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines();
         let line = soon("the address", lines.next_line()).await?.ok_or("it has ended")?;
         let address = line.trim_start_matches("http://").trim_end_matches('/').parse()?;
-        Ok(Self { _child: child, address })
+        Ok(Self { child, address })
     }
 
     async fn get(&self, path: &str) -> TestResult<Reply> {
@@ -209,6 +209,33 @@ async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
         held.unlock().await?;
         one.close().await?;
         two.close().await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+/// The browser reports no error for a connection that is only silent.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_says_that_it_is_cut_off_from_a_silent_server() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let server = Server::start(world).await?;
+        let process = server.child.id().and_then(|id| Pid::from_raw(id.cast_signed())).ok_or("it runs")?;
+        let says = async |words: &str| {
+            let state = async || browser.run("return document.querySelector('#state').textContent").await;
+            until(words, async || state().await.as_str().is_some_and(|state| state.starts_with(words))).await;
+        };
+        browser.open(&format!("http://{}/", server.address)).await?;
+        says("Live").await;
+        kill_process(process, Signal::STOP)?;
+        says("Cut off").await;
+        kill_process(process, Signal::CONT)?;
+        says("Live").await;
+
+        // Behind a dead tunnel, the old stream never speaks again.
+        browser.run("events.onmessage = null; state('Stale', false)").await;
+        says("Live").await;
         Ok(())
     })
     .await?;

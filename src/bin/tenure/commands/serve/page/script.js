@@ -4,6 +4,7 @@
 const PAGE = 500; // rows of a table, in the overview before "Show more"
 const BUCKET = 5; // seconds of hand-offs in one point of the line
 const POINTS = 60;
+const SILENCE = 5; // seconds without news until the page is cut off: the server sends some twice a second
 
 const names = new Map(); // name -> what the server says of it, with its line of hand-offs
 const leases = new Map(); // lease -> the seconds that remained when etcd last answered, and those granted
@@ -13,6 +14,9 @@ const group = asked.get("group");
 const opened = group || asked.get("name");
 const $ = (selector) => document.querySelector(selector);
 let [sort, direction, shown, skew] = ["name", 1, PAGE, 0];
+let events; // the stream of news
+let silence; // the timer that gives that stream up
+let isCutOff = false;
 
 const now = () => Date.now() / 1000 - skew;
 const duration = (seconds) => {
@@ -160,6 +164,7 @@ function job(facts) {
 }
 
 async function details() {
+  if (isCutOff) return; // requests that hang would use up the browser's connections
   const reply = await fetch((group ? "/api/groups/" : "/api/queues/") + encodeURIComponent(opened));
   if (!reply.ok) return;
   const found = await reply.json();
@@ -271,6 +276,27 @@ if (opened) {
   setInterval(details, 5000);
 }
 
-const events = new EventSource("/events");
-events.onmessage = (event) => take(JSON.parse(event.data));
-events.onerror = () => state("The connection to `tenure serve` is lost; trying again …", true);
+// The browser reports no error if the server is frozen, or a tunnel is dead.
+function expectNews(seconds) {
+  clearTimeout(silence);
+  silence = setTimeout(() => {
+    isCutOff = true;
+    state("Cut off: `tenure serve` does not answer; trying again …", true);
+    events.close();
+    listen();
+  }, seconds * 1000);
+}
+
+function listen() {
+  events = new EventSource("/events");
+  events.onmessage = (event) => {
+    isCutOff = false;
+    take(JSON.parse(event.data));
+    expectNews(SILENCE);
+  };
+  events.onerror = () => state("The connection to `tenure serve` is lost; trying again …", true);
+  // The first news has all names, which takes long on a slow link.
+  expectNews(12 * SILENCE);
+}
+
+listen();
