@@ -6,6 +6,7 @@ use crate::error::Result;
 use crate::name;
 use crate::session::Session;
 use crate::session::own_key::OwnKey;
+use crate::telemetry::warn_of_repeated_namespace;
 
 /// A key in etcd that exists while this session lives, such as an entry of a service registry. [`Session::register`]
 /// creates it.
@@ -61,6 +62,7 @@ impl Session {
     /// If you drop the future, the key is deleted in the background.
     pub async fn register(&self, key: impl AsRef<str>, value: impl Into<Vec<u8>>) -> Result<Registration> {
         name::check_key(key.as_ref())?;
+        warn_of_repeated_namespace(self.core().namespace(), key.as_ref());
         let key = format!("{}{}", self.core().namespace(), key.as_ref());
         let own = OwnKey::named(self.core(), key.clone());
         let registration = Registration { key: key.into(), own, session: self.clone() };

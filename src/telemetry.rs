@@ -1,6 +1,7 @@
 //! Spans and metrics.
 #![cfg_attr(not(feature = "metrics"), allow(unused_variables, dead_code, reason = "what is measured goes nowhere"))]
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -27,6 +28,24 @@ pub(crate) struct Holding {
     span: Mutex<Option<Span>>,
     kind: Kind,
     since: Instant,
+}
+
+/// Warns if the keys of `name` have the namespace twice. There can be any number of such names, so only the first one of each
+/// namespace is logged.
+pub(crate) fn warn_of_repeated_namespace(namespace: &str, name: &str) {
+    static WARNED: Mutex<BTreeSet<Box<str>>> = Mutex::new(BTreeSet::new());
+    if namespace.is_empty() || !name.starts_with(namespace) {
+        return;
+    }
+    let is_first = lock(&WARNED).insert(namespace.into());
+    if is_first {
+        tracing::warn!(
+            target: "tenure::namespace",
+            "a name begins with its namespace, so etcd has it as {:?}: to share {name:?} with clients that have no \
+             namespace, remove {namespace:?} from your names",
+            format!("{namespace}{name}")
+        );
+    }
 }
 
 impl Waiting {

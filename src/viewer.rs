@@ -12,6 +12,7 @@ use crate::name::{Name, check_namespace};
 use crate::once::{JobStatus, read_status};
 use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
+use crate::telemetry::warn_of_repeated_namespace;
 use crate::transport::CALL_TIMEOUT;
 use etcd_client::Client;
 
@@ -173,6 +174,7 @@ impl Viewer {
 
     fn name(&self, name: impl AsRef<str>) -> Result<Name> {
         check_namespace(&self.namespace)?;
+        warn_of_repeated_namespace(&self.namespace, name.as_ref());
         Name::new(&self.namespace, name.as_ref())
     }
 }

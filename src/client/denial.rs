@@ -57,7 +57,7 @@ fn remark(keys: &[Vec<u8>]) -> String {
         Some(["", ..]) => format!(
             "{asked}: Tenure keeps keys of its own there. Either grant the role `readwrite` on the prefix \
              \"{RESERVED}\", or set a `namespace` that the role covers, which needs no administrator. \
-             {KNOWN_USER}"
+             With a namespace, remove that prefix from your names, or they become other locks. {KNOWN_USER}"
         ),
         Some([namespace, ..]) => {
             format!("{asked}: check that the role has `readwrite` on the prefix \"{namespace}\". {KNOWN_USER}")

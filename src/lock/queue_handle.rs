@@ -24,6 +24,7 @@ use crate::session::Session;
 use crate::session::driver::claim::Claim;
 use crate::session::driver::view::Progress;
 use crate::sync::lock;
+use crate::telemetry::warn_of_repeated_namespace;
 
 /// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
 pub(crate) const ANSWER: Duration = Duration::from_secs(1);
@@ -63,6 +64,7 @@ pub(crate) struct QueueView {
 
 impl QueueHandle {
     pub(crate) fn new(session: &Session, name: &str) -> Self {
+        warn_of_repeated_namespace(session.core().namespace(), name);
         let view = session.core().queue_views.get(name, || {
             let name = Name::new(session.core().namespace(), name).map(Arc::new).map_err(|_| name.into());
             QueueView { name, wish: Mutex::default(), contended: AtomicBool::new(false), request: Mutex::default() }

@@ -1,5 +1,6 @@
-//! Prints the crate's warnings that etcd cannot be reached, that data slows a lock down, that the lease directory fails, or that
-//! slots are missed, given up or skipped in doubt. For everything else the command has words of its own.
+//! Prints the crate's warnings that etcd cannot be reached, that data slows a lock down, that the lease directory fails, that a
+//! name repeats its namespace, or that slots are missed, given up or skipped in doubt.
+//! For everything else the command has words of its own.
 
 use std::fmt::Debug;
 
@@ -19,6 +20,7 @@ pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> 
         .with_target("tenure::reach::warnings", Level::INFO)
         .with_target("tenure::client::data_below", Level::WARN)
         .with_target("tenure::session::lease::dir", Level::WARN)
+        .with_target("tenure::namespace", Level::WARN)
         .with_target("tenure::once", Level::ERROR)
         .with_target("tenure::once::records", Level::WARN)
         .with_target("tenure::once::publish", Level::WARN);
