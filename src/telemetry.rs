@@ -30,6 +30,11 @@ pub(crate) struct Holding {
     since: Instant,
 }
 
+/// Returns a lease for the field `lease_hex`. It is padded as by `etcdctl`, so a search for the form of `tenure show` finds it, too.
+pub(crate) fn hex(lease: i64) -> String {
+    format!("{lease:016x}")
+}
+
 /// Warns if the keys of `name` have the namespace twice. There can be any number of such names, so only the first one of each
 /// namespace is logged.
 pub(crate) fn warn_of_repeated_namespace(namespace: &str, name: &str) {
@@ -66,7 +71,7 @@ impl Waiting {
     /// Reports that the place was lost and queues again.
     pub(crate) fn again(&self, name: &str, lost: i64, lease: i64) {
         let told = "a place in the queue was lost, and is taken again at the back";
-        tracing::warn!(parent: &self.span, name, lost, lease, "{told}");
+        tracing::warn!(parent: &self.span, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{told}");
         #[cfg(feature = "metrics")]
         metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1);
     }

@@ -9,6 +9,7 @@ use super::lease::{Lease, times};
 use crate::backoff;
 use crate::client::requests::Requests;
 use crate::clock::Moment;
+use crate::telemetry::hex;
 
 /// If the work of a `run` takes longer than this to be dropped, a warning is logged.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -26,7 +27,12 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
     let expires_in = (lease.sent() + lease.ttl).since(Moment::now());
     let revoked = async {
         let Err(error) = requests.revoke(lease.id).await else { return };
-        tracing::warn!(lease = lease.id, %error, "etcd refuses to revoke a lease: the session asks until it expires");
+        tracing::warn!(
+            lease = lease.id,
+            lease_hex = %hex(lease.id),
+            %error,
+            "etcd refuses to revoke a lease: the session asks until it expires"
+        );
         // The caller of `close` expects that the keys are gone when it returns, and an operator may give the permission.
         let mut delays = backoff::delays();
         while requests.revoke(lease.id).await.is_err() {
@@ -34,7 +40,11 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
         }
     };
     if timeout(expires_in, revoked).await.is_err() {
-        tracing::warn!(lease = lease.id, "etcd has not confirmed that a lease is revoked, which expires by itself");
+        tracing::warn!(
+            lease = lease.id,
+            lease_hex = %hex(lease.id),
+            "etcd has not confirmed that a lease is revoked, which expires by itself"
+        );
     } else {
         lease.discard_file().await;
     }

@@ -19,6 +19,7 @@ use crate::client::first_options::is_shortage;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
 use crate::printable::printable;
+use crate::telemetry::hex;
 use crate::transport::CALL_TIMEOUT;
 
 pub(crate) struct LeaseDir {
@@ -137,6 +138,7 @@ impl LeaseDir {
 /// has expired, etcd refuses nobody.
 async fn revoke(DeadLease { id, identity }: DeadLease, file: PathBuf, requests: &Requests) -> io::Result<()> {
     requests.revoke(id).await.map_err(io::Error::other)?;
-    tracing::info!(lease = id, identity = &*printable(&identity), "the lease of a dead process has ended");
+    let identity = &*printable(&identity);
+    tracing::info!(lease = id, lease_hex = %hex(id), identity, "the lease of a dead process has ended");
     on_disk(CALL_TIMEOUT, move || evidence::remove(&file)).await
 }
