@@ -18,6 +18,7 @@ use crate::engine::retry_tokens::RetryKind;
 use crate::error::{CallError, Error, Result, Verdict, explain, is_compacted, verdict};
 use crate::sync::lock;
 use crate::transport::Transport;
+use crate::transport::warnings::LoggedCauses;
 use crate::workers::share_woken_task;
 use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 
@@ -53,6 +54,7 @@ pub(crate) struct Requests {
     pub(crate) call_limit: Duration,
     pub(crate) budget: Arc<Budget>,
     pub(crate) outage: Outage,
+    login_failures: Arc<LoggedCauses>,
     last_login: Arc<Mutex<Option<PendingLogin>>>,
 }
 
@@ -78,6 +80,7 @@ impl Requests {
             call_limit,
             budget,
             outage: Outage::default(),
+            login_failures: Arc::default(),
             last_login: Arc::default(),
         }
     }
@@ -172,8 +175,12 @@ impl Requests {
         under_way.unwrap_or_else(|| {
             let requests = self.clone();
             let asked = async move {
-                let Err(error) = requests.client.refresh_token().await else { return Ok(true) };
-                tracing::warn!(?error, "could not refresh the authentication token");
+                let Err(error) = requests.client.refresh_token().await else {
+                    requests.login_failures.clear();
+                    return Ok(true);
+                };
+                let warn = || tracing::warn!(?error, "could not refresh the authentication token");
+                requests.login_failures.once(&explain(&error), warn);
                 let is_final = verdict(&error) == Verdict::Never;
                 if is_final { Err(Arc::new(requests.failed(error.into()))) } else { Ok(false) }
             };

@@ -27,6 +27,7 @@ use crate::queue::queries::{self, Read};
 use crate::queue::waiter::Waiter;
 use crate::session::own_key::OwnKey;
 use crate::session::watch::list::ListWatch;
+use crate::transport::warnings::LoggedCauses;
 use etcd_client::{GetOptions, KeyValue};
 
 /// Where the announcements lie, beside the queue.
@@ -122,8 +123,11 @@ impl Preference {
 
     /// Writes the priority into `key`.
     async fn publish(self, queue: &QueueHandle, key: &OwnKey) -> Infallible {
+        let causes = LoggedCauses::default();
         while let Err(error) = key.write(to_bytes(&Announcement { priority: self.priority })).await {
-            tracing::warn!(name = queue.as_str(), %error, "a candidate cannot announce its priority");
+            causes.once(&error, || {
+                tracing::warn!(name = queue.as_str(), %error, "a candidate cannot announce its priority");
+            });
             sleep(queue.session().ttl()).await;
         }
         pending().await
@@ -139,15 +143,13 @@ impl Preference {
 
     async fn wait_for_better(self, queue: &QueueHandle, term: &Leadership) {
         sleep(self.min_term).await;
-        let mut logged = None;
+        let causes = LoggedCauses::default();
         let mut delays = backoff::delays_up_to(queue.session().ttl());
         // Boxed, since every `run` would carry these kilobytes.
         while let Err(error) = Box::pin(self.make_way(queue, term)).await {
-            let said = Some(error.to_string());
-            if said != logged {
-                logged = said;
+            causes.once(&error, || {
                 tracing::warn!(name = queue.as_str(), %error, "the leader cannot hand over to a higher priority");
-            }
+            });
             queue.session().core().acquire_retry(&mut delays).await;
         }
     }

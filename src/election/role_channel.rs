@@ -18,6 +18,7 @@ use crate::error::Error;
 use crate::name::Name;
 use crate::session::{Core, Health};
 use crate::sync::lock;
+use crate::transport::warnings::LoggedCauses;
 
 /// Users filter by this target.
 const TARGET: &str = "tenure::election::role";
@@ -92,6 +93,7 @@ struct Follower {
 impl Follower {
     async fn follow(mut self, name: Arc<Name>) {
         let mut observations = None;
+        let causes = LoggedCauses::default();
         let mut delays = backoff::delays_up_to(DENIED);
         let mut not_before = Instant::now();
         let mut term = self.shared.term.subscribe();
@@ -122,31 +124,33 @@ impl Follower {
                     None => pending().await,
                 }
             });
+            let observation = async {
+                sleep_until(not_before).await;
+                observations.get_or_insert_with(|| Observations::within(&self.core, name.clone())).next().await
+            };
             tokio::select! {
-                            () = ended => {}
-                            changed = term.changed() => changed.expect("this task shares the sender"),
-                            changed = self.health.changed() => if changed.is_err() { break },
-                            observation = async {
-                                sleep_until(not_before).await;
-                                observations.get_or_insert_with(|| Observations::within(&self.core, name.clone())).next().await
-                            } => match observation {
-                                Some(Ok(observation)) => {
-                                    delays.reset();
-                                    leader = Some(match observation {
-                                        Observation::Leader(now) => Some(now),
-                                        Observation::Vacant => None,
-                                    });
-                                }
-                                Some(Err(Error::Closed)) | None => break,
-                                Some(Err(error)) => {
-                                    tracing::warn!(target: TARGET, %error, "it cannot be seen who leads");
-                                    leader = None;
-            observations = None;
-            not_before = Instant::now() + delays.next();
-                                }
-                            },
-                            () = self.role.closed() => if self.is_unheard() { return },
-                        }
+                () = ended => {}
+                changed = term.changed() => changed.expect("this task shares the sender"),
+                changed = self.health.changed() => if changed.is_err() { break },
+                observation = observation => match observation {
+                    Some(Ok(observation)) => {
+                        delays.reset();
+                        causes.clear();
+                        leader = Some(match observation {
+                            Observation::Leader(now) => Some(now),
+                            Observation::Vacant => None,
+                        });
+                    }
+                    Some(Err(Error::Closed)) | None => break,
+                    Some(Err(error)) => {
+                        causes.once(&error, || tracing::warn!(target: TARGET, %error, "it cannot be seen who leads"));
+                        leader = None;
+                        observations = None;
+                        not_before = Instant::now() + delays.next();
+                    }
+                },
+                () = self.role.closed() => if self.is_unheard() { return },
+            }
         }
         self.role.send_replace(Role::Unknown);
     }

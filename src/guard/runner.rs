@@ -191,9 +191,19 @@ impl Drop for Runner<'_> {
 }
 
 async fn release(guard: &Guard, preparation: impl Future<Output = ()>) -> Result<()> {
+    const UNCONFIRMED: &str = "etcd has not confirmed a release: the key may stay until its lease expires";
     let confirmed = timeout(guard.deadline().remaining(), preparation.then(|()| guard.release()));
-    let confirmed = confirmed.map(|confirmed| confirmed.unwrap_or(Err(Loss::Expired.into())));
-    after_work(guard, confirmed, "etcd has not confirmed a release: the key may stay until its lease expires").await
+    let confirmed = confirmed.map(|confirmed| match confirmed {
+        // The session revokes its lease, and warns by itself if that fails.
+        Ok(Err(Error::Lost(Loss::Closed))) => Ok(()),
+        Ok(answer) => answer,
+        // The lease may well have been renewed meanwhile.
+        Err(_) => {
+            tracing::warn!(name = guard.name(), token = %guard.token(), "{UNCONFIRMED}");
+            Ok(())
+        }
+    });
+    after_work(guard, confirmed, UNCONFIRMED).await
 }
 
 /// Awaits the `request` that follows work which has just ended. If the hold has outlasted the work, the work's output

@@ -1,5 +1,6 @@
 //! Warns that etcd cannot be reached: where, why, and what follows.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -17,7 +18,27 @@ pub(super) const TARGET: &str = "tenure::reach::warnings";
 const QUIET: Duration = Duration::from_secs(1);
 
 const UNRENEWED: &str = "it answers, but does not renew the lease (etcd's grpc-proxy does so if authentication is on, or if \
-                         one member hangs: connect to the members directly)";
+                         one member hangs: connect to the members directly. If there is no such proxy, a member is \
+                         slow, or cut off from etcd's leader)";
+
+/// The causes of a failure that the log has named since the last success. Something that is retried warns once of each.
+#[derive(Default)]
+pub(crate) struct LoggedCauses(Mutex<BTreeSet<String>>);
+
+impl LoggedCauses {
+    /// Calls `warn` if the cause is new. Words with digits do not count: they are times, and keys of leases.
+    pub(crate) fn once(&self, cause: &impl ToString, warn: impl FnOnce()) {
+        let words = cause.to_string().split(' ').filter(|word| !word.contains(char::is_numeric)).collect();
+        let is_new = lock(&self.0).insert(words);
+        if is_new {
+            warn();
+        }
+    }
+
+    pub(crate) fn clear(&self) {
+        lock(&self.0).clear();
+    }
+}
 
 /// Warns once while a session with patience waits for etcd: after a second, or as soon as a setting seems to be wrong.
 pub(crate) struct Opening {

@@ -19,6 +19,7 @@ use crate::engine::messages::{Failure, Op, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
 use crate::session::core::Core;
+use crate::telemetry::hex;
 
 impl Core {
     pub(super) fn launch(self: &Arc<Self>, batch: Batch) {
@@ -151,7 +152,7 @@ fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: E
     drop(status);
     if refused_since.elapsed() > place.lease.ttl {
         let name = request.name.as_str();
-        tracing::error!(name, lease = place.lease.id, "etcd refuses to release a key: giving the lease up");
+        tracing::error!(name, lease = place.lease.id, lease_hex = %hex(place.lease.id), "etcd refuses to release a key: giving the lease up");
         place.lease.end(Loss::Expired);
     }
 }

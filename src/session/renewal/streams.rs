@@ -26,6 +26,7 @@ use crate::session::core::Core;
 use crate::session::health::Health;
 use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_LIMIT};
+use crate::telemetry::hex;
 use crate::transport::warnings::RenewalFailure;
 use crate::transport::{Transport, with_first_reply};
 use crate::{backoff, telemetry};
@@ -79,7 +80,7 @@ impl Renewals<'_> {
                 StreamEnd::Broken { why, renewed } => (why, renewed),
             };
             telemetry::renewal_failed();
-            tracing::debug!(lease = lease.id, why = &*printable(&why), "renewal failed");
+            tracing::debug!(lease = lease.id, lease_hex = %hex(lease.id), why = &*printable(&why), "renewal failed");
             self.failure.set(why);
             self.core.outage.begin();
             if renewed {
@@ -240,7 +241,7 @@ impl Renewals<'_> {
             // Another attempt may pass: an operator can give the permission back.
             Verdict::Never if lease.refused() => {
                 let left = lease.deadline().remaining();
-                tracing::warn!(lease = lease.id, error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
+                tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
             }
             _ => {}
         }
