@@ -1,6 +1,7 @@
 //! The errors of the crate, and the reasons why a hold ends.
 
 mod call;
+mod explained;
 mod remark;
 mod status;
 mod text;
@@ -206,7 +207,8 @@ impl From<etcd_client::Error> for Error {
             }
             _ => code::UNKNOWN,
         };
-        Self::Etcd { code, message: format!("{SOMEWHERE}{}", explain(&error)), source: Box::new(error) }
+        let message = format!("{SOMEWHERE}{}", explain(&error));
+        Self::Etcd { code, message, source: Box::new(explained::without_explanation(error)) }
     }
 }
 

@@ -9,7 +9,7 @@ use tonic::Status;
 
 #[derive(thiserror::Error)]
 #[error("{text}")]
-struct Remark {
+pub(super) struct Remark {
     text: String,
     /// The status as it came.
     source: Status,

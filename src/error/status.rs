@@ -209,7 +209,7 @@ pub(crate) fn is_abandoned(status: &Status) -> bool {
 #[error("the member has stopped serving: another one takes over")]
 struct Abandoned;
 
-struct Unsent(Status);
+pub(super) struct Unsent(Status);
 
 /// tonic prints this in the text of a status.
 impl fmt::Debug for Unsent {
