@@ -11,6 +11,7 @@ mod examples;
 mod fleet;
 mod jobs;
 mod kine;
+mod messages;
 mod operations;
 mod permissions;
 mod processes;
