@@ -12,6 +12,7 @@ pub(crate) async fn run(role: &Role) -> anyhow::Result<()> {
         .run(role.name.as_str(), shutdown, |term| async move {
             role.say("leads", Some(term.token()));
             term.ending().cancelled().await;
+            // After a loss, the work is dropped instead. Whatever has to happen then belongs in a `Drop`.
             role.say("stops its work and resigns", Some(term.token()));
         })
         .await;

@@ -1,14 +1,18 @@
 //! What errors and logs say leads their reader to a right program.
 
 use std::error::Error as _;
+use std::time::Duration;
 
 use crate::cli::{output, tenure};
 use crate::common::log::Log;
+use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::port::Port;
-use crate::common::{TestResult, on_etcd, soon};
+use crate::common::{TestResult, on_etcd, soon, until};
 use crate::permissions::with_role;
 use tenure::etcd_client::{self, Client, RoleRevokePermissionOptions};
+use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Session, SessionBuilder, Viewer};
+use tokio::time::sleep;
 
 const TWICE: &str = "begins with its namespace";
 
@@ -125,5 +129,54 @@ async fn an_error_with_its_causes_has_our_explanation_once() -> TestResult {
     let mut client: Client = tenure::connect_client(port.address.to_string(), || Ok(tenure::connect_options())).await?;
     let text = client.get("key", None).await.unwrap_err().to_string();
     assert!(text.contains("connection refused"), "{text}");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_outage_logs_its_beginning_its_cause_and_its_end() -> TestResult {
+    let (log, _listening) = listen();
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(10)).await?;
+    let lost = session.lease_id();
+    etcd.kill();
+    sleep(Duration::from_secs(600)).await;
+    etcd.restart();
+    until("the end is logged", async || !lines(&log, "has a new lease").is_empty()).await;
+    let warnings = lines(&log, "WARN");
+    let [failing, loss, cause] = &warnings[..] else { panic!("{warnings:#?}") };
+    assert!(failing.contains("renewals are failing") && cause.contains("no new lease yet"), "{warnings:#?}");
+    assert!(loss.contains(&format!("{lost:x}")), "{loss}");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_close_during_a_release_causes_no_warning() -> TestResult {
+    let (log, _listening) = listen();
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(10)).await?;
+    etcd.latency(Duration::from_millis(10));
+    let closing = session.clone();
+    let close = session.mutex("name").with(async |_| Some(tokio::spawn(async move { closing.close().await }))).await?;
+    close.ok_or("the work has run")?.await??;
+    assert_eq!(lines(&log, "WARN"), [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_slow_member_is_not_taken_for_an_expired_lease_or_for_a_proxy() -> TestResult {
+    let (log, _listening) = listen();
+    let etcd = Etcd::start().await?;
+    let member = Mesh::start(&etcd.endpoints()[0]).await?;
+    member.advertise(std::slice::from_ref(&member.endpoint));
+    // A stream is given up before jeopardy, as with a long TTL and the default limit.
+    let options = tenure::connect_options().with_timeout(Duration::from_millis(1_500));
+    let session = SessionBuilder::connect_with(&member.endpoint, options).ttl(Duration::from_secs(6)).open().await?;
+    let silence = |kind| member.suffer(Sickness { kinds: vec![kind], symptom: Symptom::Silence });
+    session.mutex("name").with(async |_| silence(Requests::Writes)).await?;
+    assert_eq!(lines(&log, "has not confirmed a release").len(), 1);
+    assert_eq!(lines(&log, "not renewed"), [""; 0]);
+    silence(Requests::Renewals);
+    until("it warns", async || !lines(&log, "renewals are failing").is_empty()).await;
+    assert_eq!(lines(&log, "grpc-proxy"), [""; 0]);
     Ok(())
 }

@@ -56,10 +56,10 @@ pub async fn lead(LeadOptions { settings, name, elections }: LeadOptions) -> Res
 pub async fn run(bench: &mut Bench, elections: usize, ttl: u64) -> Result<()> {
     for (how, which) in [("kill", Signal::KILL), ("term", Signal::TERM)] {
         let name = bench.name(how);
-        let settings = Settings { ttl, clients: elections, ..bench.settings.clone() };
+        let settings = Settings { ttl, ..bench.settings.clone() };
         let mut arguments = vec!["lead".to_owned(), "--name".into(), name.clone()];
         arguments.extend(["--elections".into(), elections.to_string()]);
-        arguments.extend(settings.flags(elections));
+        arguments.extend(settings.flags(1));
         let mut leaders = Process::start(&arguments)?;
         leaders.expect("ready").await?;
 
