@@ -10,7 +10,7 @@ use crate::common::{self, LIMIT, TestResult, World, on_etcd, soon, until};
 use crate::replicas::{Owned, Replica, Work, on_work};
 use tenure::etcd_client::{Txn, TxnOp};
 use tenure::testing::FakeEtcd;
-use tenure::{Error, Health, Loss, Partition, Session};
+use tenure::{Error, Health, Loss, Partition};
 use tokio_util::sync::CancellationToken;
 
 #[tokio::test]

@@ -101,6 +101,10 @@ impl Replica {
         peak("shutdown", now() - stopped);
     }
 
+    fn is_busy(&self) -> bool {
+        self.service.load == Load::Busy
+    }
+
     fn failed(&self, figure: &'static str, why: &dyn std::fmt::Debug) {
         tracing::warn!("r{}: {figure}: {why:?}", self.index);
         count(figure);
@@ -138,7 +142,7 @@ impl Replica {
     async fn lead(&self, term: Arc<Leadership>) {
         tracing::info!("r{} leads", self.index);
         let _work = Work::begin(&LEADER, self.index, term.token(), Some(self.stop.clone()));
-        while self.service.load == Load::Busy {
+        while self.is_busy() {
             sleep_some(500..=1_500).await;
             if let Err(error) = term.txn(Txn::new().and_then([TxnOp::put("data", now().to_string(), None)])).await {
                 self.failed("failed_writes", &error);
@@ -173,7 +177,7 @@ impl Replica {
     }
 
     async fn lock(&self, session: &Session) {
-        while self.service.load == Load::Busy {
+        while self.is_busy() {
             let guard = match session.mutex("mutex").lock().await {
                 Ok(guard) => guard,
                 Err(error) => return self.failed("gave_up", &error),
@@ -253,7 +257,7 @@ impl Replica {
 
     /// Calls with a limit. Nobody else wants the lock.
     async fn ask(&self, session: &Session) {
-        while self.service.load == Load::Busy {
+        while self.is_busy() {
             sleep_some(1_000..=5_000).await;
             let begun = now();
             let tried = session.mutex(format!("own{}", self.index)).try_lock_for(Duration::from_secs(3)).await;
