@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use common::{TestResult, World, equals, on_etcd, soon};
 use tenure::testing::Etcd;
-use tenure::{Session, connect_options};
+use tenure::{SessionBuilder, connect_options};
 use tokio::runtime::{Builder, Runtime};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -189,7 +189,7 @@ fn an_isolated_session_releases_what_its_runtime_cannot() -> TestResult {
     for inner in runtimes() {
         let etcd = outer.block_on(Etcd::start())?;
         let (key, guard) = inner.block_on(async {
-            let builder = tenure::SessionBuilder::connect(etcd.endpoints()).ttl(common::LONG);
+            let builder = SessionBuilder::connect(etcd.endpoints()).ttl(common::LONG);
             let session = builder.isolated(etcd.endpoints(), connect_options()).open().await?;
             let guard = session.mutex("isolated").lock().await?;
             let task = session.mutex("isolated/task").lock().await?;

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use self::order::Order;
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::retry_tokens::{RetryTokens, Throttled};
@@ -57,11 +56,20 @@ pub(super) struct Queue {
     overdue: BTreeSet<RequestId>,
     /// Places whose [`Step`] has to be sent.
     due: VecDeque<PlaceId>,
-    order: Order,
+    order: EntryOrder,
     line: Line,
     facts: Facts,
     waits: Waits,
     exits: Exits,
+}
+
+/// Who has to enter before whom: see [`order`].
+#[derive(Default)]
+struct EntryOrder {
+    /// Waiters that an outage has delayed, until they have entered or ended.
+    delayed: BTreeSet<PlaceId>,
+    /// Waiters whose step is due when those before them have entered.
+    parked: BTreeSet<PlaceId>,
 }
 
 /// A request on its way.
@@ -262,7 +270,7 @@ impl Queue {
             requests: BTreeMap::new(),
             overdue: BTreeSet::new(),
             due: VecDeque::new(),
-            order: Order::default(),
+            order: EntryOrder::default(),
             line: Line::default(),
             facts: Facts::default(),
             waits: Waits::default(),

@@ -20,7 +20,7 @@ use crate::sync::lock;
 /// A response with its message and its trailers.
 type Answer = BoxFuture<'static, Result<Response<(Bytes, Option<HeaderMap>)>, Status>>;
 
-type Sent = BoxFuture<'static, Result<Response<Body>, BoxError>>;
+type SentLogin = BoxFuture<'static, Result<Response<Body>, BoxError>>;
 
 #[derive(Default)]
 pub(super) struct SharedLogin(Mutex<Option<LoginUnderWay>>);
@@ -33,12 +33,12 @@ struct LoginUnderWay {
 
 impl SharedLogin {
     /// Awaits `send`, which sends `message`, unless the same message is on its way.
-    pub(super) async fn share(&self, message: Bytes, send: Sent) -> Result<Response<Body>, BoxError> {
+    pub(super) async fn share(&self, message: Bytes, send: SentLogin) -> Result<Response<Body>, BoxError> {
         let response = self.join_or_begin(message, send).await?;
         Ok(response.map(|(message, trailers)| Body::new(Full::new(message).with_trailers(ready(trailers.map(Ok))))))
     }
 
-    fn join_or_begin(&self, message: Bytes, send: Sent) -> Shared<Answer> {
+    fn join_or_begin(&self, message: Bytes, send: SentLogin) -> Shared<Answer> {
         let mut last = lock(&self.0);
         let same = last.as_ref().filter(|last| last.message == message && last.begun.elapsed() < CALL_TIMEOUT);
         if let Some(answer) = same.and_then(|same| same.answer.upgrade()).filter(|answer| answer.peek().is_none()) {

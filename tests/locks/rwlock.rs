@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, holds, on_etcd, sessions, shared, soon, until, waits};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
-use tenure::{Error, Guard, Loss, RwLock, Session, Waiter};
+use tenure::{Error, Guard, Loss, RwLock, Waiter};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 

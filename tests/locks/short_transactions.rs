@@ -2,7 +2,7 @@
 
 use crate::common::{LONG, TestResult, World, on, on_etcd, soon};
 use tenure::testing::Etcd;
-use tenure::{Error, Loss, Session, Viewer};
+use tenure::{Error, Loss, Viewer};
 use tokio::task::JoinSet;
 
 /// Three operations are what it takes to try a lock.

@@ -4,19 +4,9 @@
 //!    other, and later ones wait for them. Readers that follow each other enter together.
 //! 2. Without an outage, nobody waits for the request of another.
 
-use std::collections::BTreeSet;
-
-use super::{Context, Queue, Stage};
+use super::{Context, EntryOrder, Queue, Stage};
 use crate::engine::messages::PlaceId;
 use crate::engine::rule::Lane;
-
-#[derive(Default)]
-pub(super) struct Order {
-    /// Waiters that an outage has delayed, until they have entered or ended.
-    pub(super) delayed: BTreeSet<PlaceId>,
-    /// Waiters whose step is due when those before them have entered.
-    pub(super) parked: BTreeSet<PlaceId>,
-}
 
 impl Queue {
     pub(in crate::engine) fn keep_order(&mut self, id: PlaceId) {
@@ -35,7 +25,7 @@ impl Queue {
 
     /// Makes the steps due whose turn has come. Returns the youngest place that may enter.
     pub(super) fn admit_in_order(&mut self, context: &Context) -> PlaceId {
-        let Order { delayed, parked } = &mut self.order;
+        let EntryOrder { delayed, parked } = &mut self.order;
         let is_reader = |id: &&PlaceId| self.places[*id].rule.lane() == Lane::Readers;
         let readers = delayed.iter().take(context.config.limits.in_flight_permits).take_while(is_reader);
         let youngest = readers.last().or(delayed.first()).copied().unwrap_or(PlaceId::MAX);

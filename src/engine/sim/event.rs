@@ -156,10 +156,7 @@ impl World {
                 self.ledger.released = Some((s, id));
                 self.report(s, |engine| engine.release(id, &key, hand_off));
             }
-            Event::Hurry(_) => self.report(s, |engine| {
-                engine.keep_order(id, &key);
-                engine.hurry(id, &key);
-            }),
+            Event::Hurry(_) => self.report(s, |engine| engine.hurry(id, &key)),
             _ => {
                 let created = etcd::created(&self.etcd, &key)?;
                 self.ledger.taken.push((key.clone(), created));
