@@ -15,6 +15,7 @@ pub(in crate::engine) enum Event {
     Acquire(usize, WaitMode),
     Release(usize, HandOff),
     Hurry(usize),
+    KeepOrder(usize),
     /// A holder deletes its key with a transaction of its own, as in a transfer.
     Resign(usize),
     DeleteKey(usize),
@@ -72,7 +73,7 @@ impl World {
         self.tell(|| format!("{event:?}"));
         match event {
             Event::Acquire(t, mode) => self.can_acquire(t).then(|| self.acquire(t, mode))?,
-            Event::Release(t, _) | Event::Hurry(t) | Event::Resign(t) | Event::DeleteKey(t) => {
+            Event::Release(t, _) | Event::Hurry(t) | Event::KeepOrder(t) | Event::Resign(t) | Event::DeleteKey(t) => {
                 self.of_place(t, event)?
             }
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
@@ -156,6 +157,7 @@ impl World {
                 self.ledger.released = Some((s, id));
                 self.report(s, |engine| engine.release(id, &key, hand_off));
             }
+            Event::KeepOrder(_) => self.report(s, |engine| engine.keep_order(id, &key)),
             Event::Hurry(_) => self.report(s, |engine| engine.hurry(id, &key)),
             _ => {
                 let created = etcd::created(&self.etcd, &key)?;

@@ -137,7 +137,7 @@ impl World {
         let (fault, _) = self.plan.faults.iter().find(|(_, rate)| rng.u32(..1000) < *rate)?;
         let [t, s, p] = [self.tasks.len(), self.sessions.len(), self.packets.len().max(1)].map(|all| rng.usize(..all));
         let events: &[Event] = match fault {
-            Fault::Wire if rng.u8(..8) == 0 => &[Spend(s)],
+            Fault::Wire if rng.u8(..4) == 0 => &[Spend(s), KeepOrder(t)],
             Fault::Wire => &[Fail(p, Failure::Again), Fail(p, Failure::Unknown), Delay(p), Delay(p), Hurry(t)],
             Fault::Break => &[Break(s)],
             Fault::Cancel => &[Release(t, HandOff::AtOnce)],
