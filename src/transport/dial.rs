@@ -16,7 +16,7 @@ use super::proof::Marks;
 use super::request_kind::RequestKind;
 use super::route::Route;
 use super::status_class::StatusClass;
-use super::times::{HEAD_START, RETRY_INTERVAL, SILENCE_THRESHOLD};
+use super::times::{HEAD_START, RETRY_INTERVAL};
 
 /// How long an election may take until the members that have no leader count as failed.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,7 +94,8 @@ impl<'a> Dials<'a> {
 
     /// Returns whether the link in use reaches the member at `at`. A second connection there would only add to its load.
     pub(super) fn is_connected_to(&self, at: SocketAddr) -> bool {
-        let is_heard = |old: &Link| old.health.unanswered().silence(Instant::now()) < 2 * SILENCE_THRESHOLD;
+        let limit = self.head_start();
+        let is_heard = |old: &Link| old.health.unanswered().silence(Instant::now()) < limit;
         !self.may_be_balanced() && self.in_use().is_some_and(|old| old.at == at && is_heard(old))
     }
 
@@ -121,7 +122,7 @@ impl<'a> Dials<'a> {
         }
     }
 
-    pub(super) async fn next_turn(&self) {
+    async fn next_turn(&self) {
         let _turn = self.turn.lock().await;
         sleep(RETRY_INTERVAL).await;
     }

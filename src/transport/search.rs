@@ -57,7 +57,7 @@ struct Search<'a> {
     dialled: VecDeque<Arc<Dial>>,
     first_attempts: Attempts<'a>,
     /// The search does not wait for these.
-    further_attempts: Attempts<'a>,
+    redials: Attempts<'a>,
     errors: Vec<Status>,
 }
 
@@ -80,29 +80,14 @@ pub(super) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
         names: FuturesUnordered::new(),
         candidates: Vec::new(),
         dialled: VecDeque::new(),
-        first_attempts: Attempts::new(),
-        further_attempts: Attempts::new(),
+        first_attempts: recovery.map(FutureExt::boxed).into_iter().collect(),
+        redials: Attempts::new(),
         errors: Vec::new(),
     };
-    if let Some(recovery) = recovery {
-        search.first_attempts.push(recovery.clone().boxed());
-        search.further_attempts.push(recovery.then(|outcome| keep_checking(dials, outcome)).boxed());
-    }
     for endpoint in route.settings.endpoints(given, &valid) {
         search.resolve(endpoint, Source::Given);
     }
     search.run().await
-}
-
-/// Goes on checking the link in use, while the search waits for a member that hangs.
-async fn keep_checking(dials: &Dials<'_>, mut outcome: Result<Link, Status>) -> Result<Link, Status> {
-    while outcome.is_err()
-        && let Some(old) = dials.in_use()
-    {
-        dials.next_turn().await;
-        outcome = dials.recover(old).await;
-    }
-    outcome
 }
 
 impl<'a> Search<'a> {
@@ -124,7 +109,7 @@ impl<'a> Search<'a> {
                         next_dial = Instant::now();
                     }
                 },
-                Some(outcome) = self.further_attempts.next() => if outcome.is_ok() {
+                Some(outcome) = self.redials.next() => if outcome.is_ok() {
                     return outcome;
                 },
                 Some(resolved) = self.names.next() => {
@@ -144,7 +129,7 @@ impl<'a> Search<'a> {
                 }
                 () = sleep_until(next_redial) => {
                     if let Some(dial) = self.dials.next_redial(&mut self.dialled) {
-                        self.further_attempts.push(self.attempt(dial));
+                        self.redials.push(self.attempt(dial));
                         redial_pause += redial_pause / 3;
                     }
                     next_redial = Instant::now() + redial_pause;

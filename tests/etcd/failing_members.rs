@@ -7,7 +7,7 @@ use crate::common::log::Log;
 use crate::common::mesh::{KINDS, Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
 use crate::common::{Detour, LONG, TestResult, World, enable_auth, soon, until};
-use tenure::etcd_client::{Client, ConnectOptions, WatchStream};
+use tenure::etcd_client::{Client, ConnectOptions, Txn, TxnOp, WatchStream};
 use tenure::testing::Etcd;
 use tenure::{Observation, Session, SessionBuilder, Viewer};
 use tokio::time::timeout;
@@ -229,5 +229,20 @@ async fn a_slow_etcd_gets_no_copy_of_a_login_a_grant_or_a_read() -> TestResult {
             "{method}"
         );
     }
+    Ok(())
+}
+
+/// The search for a member that serves watches takes longer than the limit of the write.
+#[tokio::test]
+async fn a_fenced_write_does_not_wait_for_a_search_that_is_about_another_kind() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let way = Mesh::start(&etcd.endpoints()[0]).await?;
+    let session = SessionBuilder::connect(&way.endpoint).ttl(Duration::from_secs(6)).open().await?;
+    let guard = session.mutex("name").lock().await?;
+    way.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::Silence });
+    let mut client = session.client();
+    let watching = tokio::spawn(async move { client.watch("key", None).await.map(drop) });
+    let write = async || guard.txn(Txn::new().and_then([TxnOp::put("key", "", None)])).await.expect("writes work");
+    until("the watch has timed out", async || write().await.succeeded() && watching.is_finished()).await;
     Ok(())
 }

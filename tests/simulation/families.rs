@@ -275,13 +275,14 @@ fn outage() {
     });
 }
 
-/// An idle session sends about four requests a second.
+/// An idle session sends about four requests a second. Behind a balancer, it also tries two connections a second.
 #[test]
 fn long_outage() {
     simulate(|plan| {
         plan.service.load = Load::Idle;
         plan.deploys_after = None;
-        plan.fault(&two(), 60_000, Killed).at_most("requests", 3 * 60 * 5 + 150);
+        let each_second = if plan.service.route == Route::Balancer { 6 } else { 4 };
+        plan.fault(&two(), 60_000, Killed).at_most("requests", 3 * 60 * each_second + 200);
     });
 }
 
@@ -358,6 +359,6 @@ fn fleet_overload() {
 fn fleet_election() {
     simulate(|plan| {
         fleet(plan).fault(ALL, 10_000, Overloaded(2)).fault(&[0], 10_000, fastrand::choice([Killed, Frozen]).unwrap());
-        plan.at_most("jeopardy", 0);
+        plan.at_most("jeopardy", 0).at_most("dials", 6 * FLEET as u64);
     });
 }
