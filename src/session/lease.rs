@@ -205,6 +205,7 @@ impl Drop for Lease {
                 sleep(requests.call_limit).await;
             };
             tokio::select! {
+                // After a refusal, the lease expires by itself, and nobody can reap it without its file.
                 _ = requests.revoke(id) => discard(file.as_deref()).await,
                 () = over => {}
             }

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{env, fs, io, process, thread};
 
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tempfile::tempdir;
@@ -46,6 +47,18 @@ fn play(dir: &str) -> TestResult {
             "panic" => panic!("as it was told"),
             "block" => drop(runtime.as_ref().expect("it runs").spawn(async { thread::sleep(LONG) })),
             "shut down" => drop(runtime.take()),
+            order @ ("drop all" | "return") => {
+                let runtime = runtime.take().expect("it runs");
+                if order == "return" {
+                    runtime.spawn(std::future::pending().map(|()| drop((guard, session))));
+                    drop(runtime);
+                } else {
+                    drop((runtime, guard, session));
+                }
+                println!("done");
+                thread::sleep(LONG);
+                break;
+            }
             "spawn" => drop(process::Command::new("cat").stdout(Stdio::null()).spawn()?),
             "lock again" => {
                 let runtime = runtime.as_ref().expect("it runs");
@@ -201,7 +214,7 @@ async fn crash(world: &World, standby: &Session, ending: &str, reaper: &str) -> 
 #[tokio::test]
 async fn a_process_that_lives_keeps_its_lease() -> TestResult {
     on_etcd(async |world| {
-        let cases = ["stop", "block", "shut down"].map(async |state| -> TestResult {
+        let cases = ["stop", "block", "shut down", "drop all", "return"].map(async |state| -> TestResult {
             let dir = tempdir()?;
             let mut follower = follow(world, dir.path())?;
             let mut holder = Holder::start(world, dir.path(), state).await?;
@@ -380,7 +393,10 @@ async fn only_the_very_file_ends_a_lease() -> TestResult {
             let others = ["notes", "tenure-.lease", "tenure-01.lease"].map(|name| dir.path().join(name));
             others.iter().try_for_each(|other| fs::write(other, "mine"))?;
             plant(&planted)?;
-            assert_eq!(reap(world, dir.path(), &[]).await?, "", "{what}");
+            let done = output(tenure(world, &["reap", text(dir.path())])).await?;
+            assert!(done.status.success() && done.stdout.is_empty(), "{what}: {done:?}");
+            let warnings = String::from_utf8(done.stderr)?.matches("another boot id or device number").count();
+            assert_eq!(warnings, usize::from(!stays && what != "an empty file"), "{what}");
             let expected: Vec<_> = others.into_iter().chain(stays.then_some(planted)).collect();
             assert_eq!(entries(dir.path()), expected, "{what}");
         }
@@ -635,6 +651,80 @@ async fn a_directory_that_cannot_be_used_is_named() -> TestResult {
                 assert!(code == Some(2) && said.contains(text(&path)), "{said}");
             }
         }
+        Ok(())
+    })
+    .await
+}
+
+fn descriptors_in(dir: &Path) -> usize {
+    let targets = fs::read_dir("/proc/self/fd").into_iter().flatten().flat_map(|entry| entry?.path().read_link());
+    targets.filter(|target| target.starts_with(dir)).count()
+}
+
+#[tokio::test]
+async fn a_process_keeps_no_file_of_a_lease_that_has_ended() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let builder = world.builder().ttl(LONG).lease_dir(dir.path());
+        let without_close =
+            move || Builder::new_current_thread().enable_all().build().unwrap().block_on(builder.open());
+        let left = thread::spawn(without_close).join().expect("it opens")?.lease_id();
+        assert_eq!(reap(world, dir.path(), &[]).await?, "");
+        world.client().lease_revoke(left).await?;
+        let closed = open(world, dir.path(), LONG).await?;
+        until("the next session removes it", async || !file_of(dir.path(), left).exists()).await;
+        closed.close().await?;
+        drop(open(world, dir.path(), LONG).await?);
+        equals("files and descriptors", (0, 0), async || (files(dir.path()).len(), descriptors_in(dir.path()))).await;
+        Ok(())
+    })
+    .await
+}
+
+/// The kubelet signals the sidecar and kills the service at the same moment.
+#[tokio::test]
+async fn a_follower_looks_once_more_after_sigterm() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let mut follower = follow(world, dir.path())?;
+        let start = |name| Holder::start(world, dir.path(), name);
+        let (mut first, mut last, mut living) = tokio::try_join!(start("first"), start("last"), start("living"))?;
+        first.kill().await?;
+        follower.says(&first.reaped("first")).await?;
+        follower.signal("-TERM").await?;
+        last.kill().await?;
+        follower.says(&last.reaped("last")).await?;
+        follower.ends_with(143).await?;
+        living.kill().await?;
+        assert_eq!(reap(world, dir.path(), &[]).await?, living.reaped("living"));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_restart_on_a_full_disk_reaps_and_warns() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let on_small_disk = |script: &str| {
+            let script = format!("mount -t tmpfs -o size=64k none $1 && cd $1 || exit; {script}");
+            let tenure = env!("CARGO_BIN_EXE_tenure");
+            output(program(
+                "unshare",
+                world,
+                &["--map-root-user", "--mount", "sh", "-c", &script, tenure, text(dir.path())],
+            ))
+        };
+        if !on_small_disk("true").await?.status.success() {
+            crate::common::skip("cannot make namespaces");
+            return Ok(());
+        }
+        // With the link, reaping frees no space.
+        let lock = "$0 lock name --ttl=120s --lease-dir=. --";
+        let script =
+            format!("{lock} sh -c 'ln *.lease link; cat /dev/zero >log; kill -9 $PPID'; flock link true; {lock} true");
+        let done = on_small_disk(&script).await?;
+        assert!(done.status.success() && String::from_utf8_lossy(&done.stderr).contains("has no file"), "{done:?}");
         Ok(())
     })
     .await

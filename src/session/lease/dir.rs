@@ -1,7 +1,6 @@
 //! The lease directory of a session: it has a locked file for each lease, and the files that dead processes have left.
 //!
-//! 1. The [`Lease`] owns its file, and every guard owns the lease. So the file is locked while a guard exists, whatever
-//!    becomes of the session and its runtime.
+//! 1. While a lease may live, only the end of the process unlocks its file. The file also stays locked while a guard exists.
 //! 2. After the session has opened, a failure here costs only speed: a lease without a file expires as any other does.
 
 use std::io;
@@ -13,8 +12,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Lease;
-use super::evidence::{self, DeadLease, Finding, PAUSES};
-use super::file::{LeaseFile, on_disk};
+use super::evidence::{self, DeadLease, Finding, MISMATCH, PAUSES};
+use super::file::{LeaseFile, discard, left_in, on_disk};
 use crate::client::first_options::is_shortage;
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
@@ -39,10 +38,12 @@ impl LeaseDir {
         let path = path::absolute(path).map_err(unusable)?;
         let limit = (ttl / 4).min(CALL_TIMEOUT);
         let dir = Arc::new(Self { path, identity: identity.to_owned(), limit, has_warned: AtomicBool::new(false) });
+        let is_full =
+            |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let checked = dir.clone();
         match on_disk(CALL_TIMEOUT, move || checked.check()).await {
             // A shortage says nothing of the directory. If it lasts, `create` warns.
-            Err(error) if !is_shortage(&error) => Err(unusable(error)),
+            Err(error) if !is_shortage(&error) && !is_full(&error) => Err(unusable(error)),
             _ => Ok(dir),
         }
     }
@@ -50,7 +51,7 @@ impl LeaseDir {
     fn check(&self) -> io::Result<()> {
         evidence::list(&self.path)?;
         let file = LeaseFile::create(&self.path)?;
-        file.fill(&self.identity)?;
+        file.write(&self.identity)?;
         evidence::remove(&file.path)
     }
 
@@ -98,8 +99,22 @@ impl LeaseDir {
         }
     }
 
-    /// Revokes the leases of dead processes. It waits while etcd is away: the caller limits the time.
+    /// Cleans up after earlier sessions. It waits while etcd is away: the caller limits the time.
     pub(crate) async fn reap(self: Arc<Self>, requests: Requests) {
+        tokio::join!(self.revoke_dead(&requests), self.discard_expired(&requests));
+    }
+
+    /// Closes the files of this process whose leases have expired. Otherwise each session that is not closed would cost a descriptor.
+    async fn discard_expired(&self, requests: &Requests) {
+        for file in left_in(&self.path) {
+            let asked = requests.call(requests.client.lease_client().time_to_live(file.lease, None)).await;
+            if asked.is_ok_and(|lease| lease.granted_ttl() == 0) {
+                discard(Some(&file)).await;
+            }
+        }
+    }
+
+    async fn revoke_dead(&self, requests: &Requests) {
         let mut failure = None;
         let path = self.path.clone();
         let mut files = on_disk(CALL_TIMEOUT, move || evidence::list(&path)).await.unwrap_or_else(|error| {
@@ -116,12 +131,13 @@ impl LeaseDir {
                 match on_disk(CALL_TIMEOUT, move || evidence::examine(&path)).await {
                     Ok(Finding::Locked) => locked.push(file),
                     Ok(Finding::Dead(lease)) => dead.push((lease, file)),
+                    Ok(Finding::Mismatch) => tracing::warn!(file = %file.display(), "{MISMATCH}"),
                     Ok(Finding::Nothing) => {}
                     Err(error) => failure = Some(error),
                 }
             }
             for (lease, file) in dead {
-                failure = revoke(lease, file, &requests).await.err().or(failure);
+                failure = revoke(lease, file, requests).await.err().or(failure);
             }
             files = locked;
             let Some(pause) = pauses.next().filter(|_| !files.is_empty()) else { break };

@@ -25,6 +25,9 @@ pub(crate) const SECRET: usize = 33;
 pub(crate) const PAUSES: [Duration; 4] =
     [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
 
+pub(crate) const MISMATCH: &str = "removed a lease file that proves nothing, so its lease lasts for the TTL: it is a copy, or was \
+                                   written with another boot id or device number (before a reboot, in a sandbox, or outside a volume)";
+
 /// Anybody may write to the directory, so no more than this is read of a file.
 const LONGEST: u64 = 1024;
 
@@ -33,7 +36,9 @@ pub(crate) enum Finding {
     /// The file is locked, so its owner may be alive.
     Locked,
     Dead(DeadLease),
-    /// The file is gone, or names no lease.
+    /// The file was not locked, and did not fit its name. It is removed: say [`MISMATCH`].
+    Mismatch,
+    /// The file is gone, or was empty.
     Nothing,
 }
 
@@ -97,7 +102,7 @@ pub(crate) fn examine(path: &Path) -> io::Result<Finding> {
         }
     }
     remove(path)?;
-    Ok(Finding::Nothing)
+    Ok(if content.len() < SECRET { Finding::Nothing } else { Finding::Mismatch })
 }
 
 /// Removes a file, unless somebody else has done so.

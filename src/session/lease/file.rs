@@ -2,21 +2,26 @@
 //!
 //! 1. The file is empty until the lease is granted. So a process that crashes again and again while etcd is away leaves
 //!    only files that the next one can remove without etcd.
-//! 2. Dropping a file that is filled unlocks it, and leaves it for a reaper. Only etcd's word that the lease is gone
-//!    removes it.
+//! 2. A file that is filled stays locked until etcd says that its lease is gone, or until the process ends. Work can outlive its
+//!    guard: a runtime that shuts down drops its tasks, and then waits for `spawn_blocking`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::evidence::{self, SECRET};
+use crate::sync::lock;
 
 /// A reaper can remove a new file before it is locked. Then the owner makes another.
 const TRIES: usize = 5;
+
+/// The files of this process whose leases may live.
+static FILLED: Mutex<Vec<Arc<LeaseFile>>> = Mutex::new(Vec::new());
 
 #[derive(Debug)]
 pub(crate) struct LeaseFile {
@@ -60,7 +65,12 @@ impl LeaseFile {
     }
 
     /// Writes the secret. From now on a reaper revokes the lease if this process ends.
-    pub(super) fn fill(&self, identity: &str) -> io::Result<()> {
+    pub(super) fn fill(self: &Arc<Self>, identity: &str) -> io::Result<()> {
+        lock(&FILLED).push(self.clone());
+        self.write(identity)
+    }
+
+    pub(super) fn write(&self, identity: &str) -> io::Result<()> {
         (&self.file).write_all(format!("{}{identity}\n", self.secret).as_bytes())
     }
 }
@@ -83,7 +93,14 @@ pub(super) async fn on_disk<T: Send + 'static>(
 
 /// Removes the file of a lease that etcd does not know any more. If that fails, the next reaper removes it.
 pub(super) async fn discard(file: Option<&LeaseFile>) {
-    if let Some(path) = file.map(|file| file.path.clone()) {
-        let _ = on_disk(Duration::from_secs(1), move || evidence::remove(&path)).await;
-    }
+    let Some(file) = file else { return };
+    lock(&FILLED).retain(|other| other.lease != file.lease);
+    let path = file.path.clone();
+    let _ = on_disk(Duration::from_secs(1), move || evidence::remove(&path)).await;
+}
+
+/// Returns the files in `dir` that this process keeps locked for sessions that are gone.
+pub(super) fn left_in(dir: &Path) -> Vec<Arc<LeaseFile>> {
+    let is_left = |file: &&Arc<LeaseFile>| Arc::strong_count(file) == 1 && file.path.parent() == Some(dir);
+    lock(&FILLED).iter().filter(is_left).cloned().collect()
 }

@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::Signal;
 use serde_json::json;
 use tenure::etcd_client::{Client, Error};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::session::interruptible;
 use crate::args::{Common, Reap};
 use crate::connect;
-use crate::evidence::{self, DeadLease, Finding, PAUSES};
+use crate::evidence::{self, DeadLease, Finding, MISMATCH, PAUSES};
 use crate::failure::{Exit, Failure, OTHER, UNREACHABLE, USAGE};
 use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
@@ -27,6 +28,9 @@ const RETRY: Duration = Duration::from_millis(500);
 /// How often `--follow` uses its login. By default, etcd forgets one after five idle minutes.
 const PROBE: Duration = Duration::from_secs(60);
 
+/// How long `--follow` may go on after SIGTERM. The kubelet gives a sidecar 2 s.
+const LAST_PASS_TIMEOUT: Duration = Duration::from_millis(1_800);
+
 /// For so many files a thread waits. Further ones are polled.
 const THREADS: usize = 256;
 
@@ -35,7 +39,15 @@ pub(crate) async fn reap(common: &Common, Reap { dir, follow }: Reap, output: Ou
     evidence::list(&dir).map_err(|error| Failure::new(USAGE, format_args!("{}: {error}", dir.display())))?;
     let mut reaper = Reaper { common, dir: &dir, output, client: None, settled: BTreeSet::new() };
     let work = async { if follow { reaper.follow().await } else { reaper.once().await } };
-    interruptible(&mut signals, work).await
+    let exit = interruptible(&mut signals, work).await?;
+    // When the grace period of a pod is over, its service is killed at about this moment.
+    if follow && exit == Exit::by(Signal::TERM) {
+        reaper.settled.clear();
+        if let Ok(Err(failure)) = timeout(LAST_PASS_TIMEOUT, interruptible(&mut signals, reaper.once())).await {
+            output.failure(&failure);
+        }
+    }
+    Ok(exit)
 }
 
 struct Reaper<'a> {
@@ -129,6 +141,7 @@ impl Reaper<'_> {
                     let waits = wait(&file);
                     self.settled.extend(waits.then_some(file));
                 }
+                Ok(Finding::Mismatch) => self.output.note(format_args!("{}: {MISMATCH}", file.display())),
                 Ok(Finding::Nothing) => {}
                 Err(error) => outcome = outcome.and(Err(of_file(&file, &error))),
             }
