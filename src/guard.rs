@@ -2,6 +2,7 @@
 
 pub(crate) mod fenced;
 mod lost;
+pub(crate) mod own_shutdown;
 pub(crate) mod runner;
 mod shared;
 

@@ -13,6 +13,7 @@ use super::{Election, Leadership};
 use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
+use crate::guard::own_shutdown::{self, OwnShutdown};
 use crate::guard::runner::{Runner, WorkEnd};
 
 /// After a term of so many TTLs, earlier failures are forgiven. It is a good term at the default `min_term`.
@@ -223,9 +224,16 @@ impl Election {
             };
             let elected = Instant::now();
             // If replicas that fail chose their successors, two of them could lead in turn for ever.
-            let may_choose = |outcome: &WorkEnd<_>| {
+            let may_choose = |outcome: &WorkEnd<_>, own_shutdown| {
                 let is_trusted = shutdown.is_cancelled() || !has_failed || elected.elapsed() / LONG_TERM >= ttl;
-                is_trusted && matches!(outcome, WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped)
+                match outcome {
+                    WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => is_trusted,
+                    // Much work answers a shutdown with an error.
+                    WorkEnd::Heeded(Err(_)) => shutdown.is_cancelled() && own_shutdown == OwnShutdown::Never,
+                    // This ends a `try_run`. The work of a `run` returns only if it cannot go on.
+                    WorkEnd::Finished(Ok(())) => last(WorkEnd::Finished(Ok(())), Ok(())).is_some(),
+                    WorkEnd::Finished(Err(_)) | WorkEnd::Panicked(_) => false,
+                }
             };
             let (outcome, resigned) = self.lead(&term, &mut work, may_choose).await;
             has_failed |= !term.is_outranked.load(Ordering::Relaxed);
@@ -256,7 +264,7 @@ impl Election {
         &self,
         term: &Arc<Leadership>,
         work: &mut F,
-        may_choose: impl FnOnce(&WorkEnd<Fut::Output>) -> bool,
+        may_choose: impl FnOnce(&WorkEnd<Fut::Output>, OwnShutdown) -> bool,
     ) -> (WorkEnd<Fut::Output>, Result<()>)
     where
         F: FnMut(Arc<Leadership>) -> Fut,
@@ -264,13 +272,16 @@ impl Election {
     {
         tracing::info!(name = term.name(), token = %term.token(), "elected");
         self.end_when_outranked(term.clone());
+        let mut own_shutdown = OwnShutdown::Never;
         let work = async {
             self.shared.term.send_replace(Arc::downgrade(term));
-            work(term.clone()).await
+            let (output, own) = own_shutdown::notice(&term.ending, work(term.clone())).await;
+            own_shutdown = own;
+            output
         };
         let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(work).await;
-        let released = if may_choose(&outcome) {
+        let released = if may_choose(&outcome, own_shutdown) {
             runner.release_after(self.prepare_resignation(term)).await
         } else {
             runner.release().await

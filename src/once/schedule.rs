@@ -6,7 +6,6 @@
 //!    also those that crash their process.
 
 mod claim;
-mod own_shutdown;
 mod run;
 
 use std::fmt;

@@ -235,6 +235,8 @@ enum Failing {
     Restarts,
     /// The same, after the work has begun the shutdown of its service.
     ShutsDown,
+    /// The same, and it cleans up in between.
+    ShutsDownSlowly,
 }
 
 async fn keep_failing(election: Election, failing: Failing, after: Duration) -> tenure::Result<()> {
@@ -248,14 +250,18 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
         let shutdown = CancellationToken::new();
         match failing {
             Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
-            Failing::Restarts | Failing::ShutsDown => {
-                let fail = |()| {
-                    if matches!(failing, Failing::ShutsDown) {
+            Failing::Restarts | Failing::ShutsDown | Failing::ShutsDownSlowly => {
+                let fail = |()| async {
+                    if !matches!(failing, Failing::Restarts) {
                         shutdown.cancel();
+                    }
+                    if matches!(failing, Failing::ShutsDownSlowly) {
+                        sleep(BRIEF).await;
                     }
                     Err::<(), ()>(())
                 };
-                let ended = election.clone().try_run("", shutdown.clone(), |term| work(term).map(fail)).await?;
+                let ended =
+                    election.clone().grace(TTL).try_run("", shutdown.clone(), |term| work(term).then(fail)).await?;
                 assert!(ended.is_err());
             }
         }
@@ -265,7 +271,9 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
 /// Their database is away.
 #[tokio::test(start_paused = true)]
 async fn preferred_replicas_that_keep_failing_let_the_standby_lead() -> TestResult {
-    for failing in [Failing::StepsDown, Failing::Returns, Failing::Restarts, Failing::ShutsDown] {
+    for failing in
+        [Failing::StepsDown, Failing::Returns, Failing::Restarts, Failing::ShutsDown, Failing::ShutsDownSlowly]
+    {
         for after in [TTL / 10, 3 * TTL / 2, 25 * TTL] {
             let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
             for _ in 0..2 {
@@ -294,6 +302,28 @@ async fn a_leader_chooses_its_successor_again_after_a_long_term() -> TestResult 
         sleep(term).await;
         assert!(first.step_down().await?);
         equals("terms", vec!["first", "first", next], async || fleet.terms()).await;
+    }
+    Ok(())
+}
+
+/// The work answers the shutdown with an error, or hears the signal itself.
+#[tokio::test(start_paused = true)]
+async fn a_try_run_that_ends_for_a_deployment_passes_the_standby_over() -> TestResult {
+    for result in [Err("interrupted"), Ok(())] {
+        let (etcd, mut fleet, signal) = (FakeEtcd::new(), Fleet::default(), CancellationToken::new());
+        let shutdown = if result.is_err() { signal.clone() } else { CancellationToken::new() };
+        let first = etcd.session(TTL).await?.election("e").priority(10).grace(TTL);
+        let heard = signal.clone();
+        tokio::spawn(
+            first.clone().try_run("", shutdown, move |_| heard.clone().cancelled_owned().map(move |()| result)),
+        );
+        until("it leads", async || first.term().is_some()).await;
+        for (name, priority) in [("standby", 0), ("best", 10)] {
+            fleet.start(name, &etcd.session(TTL).await?.election("e").priority(priority)).await;
+        }
+        sleep(TTL).await;
+        signal.cancel();
+        equals("terms", vec!["best"], async || fleet.terms()).await;
     }
     Ok(())
 }

@@ -9,10 +9,11 @@ use std::time::SystemTime;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::Schedule;
 use super::claim::give_try_back;
-use super::{Schedule, own_shutdown};
 use crate::error::{Error, Result};
 use crate::guard::Guard;
+use crate::guard::own_shutdown::{self, OwnShutdown};
 use crate::guard::runner::{Runner, WorkEnd};
 use crate::once::slot::Slot;
 
@@ -119,8 +120,10 @@ impl Schedule<'_> {
             let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
             let working = own_shutdown::notice(&slot.ending, async { work(slot.clone()).await.map_err(text) });
             let outcome = match runner.run(working).await {
-                WorkEnd::Finished((result, _)) | WorkEnd::Heeded((result, true)) => WorkEnd::Finished(result),
-                WorkEnd::Heeded((result, false)) => WorkEnd::Heeded(result),
+                WorkEnd::Finished((result, _)) | WorkEnd::Heeded((result, OwnShutdown::InLastPoll)) => {
+                    WorkEnd::Finished(result)
+                }
+                WorkEnd::Heeded((result, _)) => WorkEnd::Heeded(result),
                 WorkEnd::Dropped => WorkEnd::Dropped,
                 WorkEnd::Panicked(panic) => WorkEnd::Panicked(panic),
             };
