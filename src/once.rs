@@ -109,8 +109,8 @@ impl Once {
     /// Remembers each slot for this long: 7 days by default. A slot that is asked for again later than that runs again.
     /// In a [schedule](Self::every), this time begins when the next slot is due, and the default is one hour.
     ///
-    /// A slot costs etcd one small key and one lease for this time. etcd ends that lease. After a restart of etcd,
-    /// a slot can be [remembered for longer](crate::guide::jobs#how-long-a-slot-is-remembered).
+    /// A slot costs etcd one small key and one lease for this time. After a restart of etcd,
+    /// [the clocks decide](crate::guide::jobs#how-long-a-slot-is-remembered).
     ///
     /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due. Its
     /// default is 7 days in a schedule, too.
@@ -120,7 +120,7 @@ impl Once {
     }
 
     /// Leaves the time of the last success in etcd for this long, also after the status has expired. The first success
-    /// stays for a tenth of it. Only for the command: this is no part of the interface.
+    /// stays for a tenth of it, unless `keep` is brief. Only for the command: this is no part of the interface.
     #[doc(hidden)]
     pub fn keep_success(mut self, keep: Duration) -> Self {
         self.keep_success = keep;

@@ -29,6 +29,9 @@ const SPARE: u32 = 8;
 /// The first success of a job is kept shorter than later ones, by this factor. Generated names would pile up otherwise.
 const FIRST_SUCCESS: u32 = 10;
 
+/// If a status is kept for less, so is its first success. No daily job is forgotten so soon.
+const BRIEF_STATUS_THRESHOLD: Duration = Duration::from_secs(10 * 60);
+
 /// A change of a status at a time. It may be called several times.
 pub(super) trait StatusChange: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static {}
 
@@ -82,7 +85,7 @@ impl StatusSwap {
             let before = before.map_or(JobStatus::EMPTY, |status| status.at(self.now));
             let mut status = before.clone();
             self.lapses = change(&mut status, self.now);
-            // The first try of a job has nothing to sweep, or no witness.
+            // The first try of a job has nothing to sweep.
             self.is_sweep_due = stored.is_some() && self.begins_sweep(&before, &status);
             if status == before || self.replace(stored.as_ref(), &before, status).await? {
                 return Ok(());
@@ -104,6 +107,7 @@ impl StatusSwap {
         let old_lease = stored.map(lease_of);
         let least_ttl = |status: &JobStatus| match (status.succeeded(), status.succeeded_before) {
             (None, _) => Duration::ZERO,
+            (Some(_), None) if needed.since(self.now) < BRIEF_STATUS_THRESHOLD => Duration::ZERO,
             (Some(_), None) => self.records.keep_success / FIRST_SUCCESS,
             (Some(_), Some(_)) => self.records.keep_success,
         };

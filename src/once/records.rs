@@ -1,7 +1,7 @@
 //! The keys of a job beside its queue: a record for each slot that has run, one for each try, and the status.
 //!
 //! 1. Each key is on a lease of its own, which nobody renews.
-//! 2. A record counts as long as it exists. If etcd has extended its lease, a sweep deletes it: `expiry.rs` says when.
+//! 2. If etcd has extended the lease of a record, its next reader or a sweep deletes it: `expiry.rs` says when.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use super::date::Date;
-use super::expiry::{Lifetime, ReadAt, RecordValue, expired};
+use super::expiry::{Expiry, FEW_SECONDS};
 use super::status::JobStatus;
 use crate::client::requests::Requests;
 use crate::error::{CallError, Error, Result, is_granted_before};
@@ -19,7 +19,7 @@ use crate::owner::lease_of;
 use crate::session::builder::MAX_TTL;
 use crate::session::core::Core;
 use etcd_client::{
-    Compare, CompareOp, GetOptions, GetResponse, KeyValue, LeaseGrantOptions, PutOptions, ResponseHeader, Txn, TxnOp,
+    Compare, CompareOp, GetOptions, GetResponse, KeyValue, LeaseGrantOptions, ResponseHeader, Txn, TxnOp,
 };
 
 /// Where the records of slots lie, those of tries, and the status.
@@ -77,52 +77,22 @@ impl JobRecords {
     /// Returns whether `slot` has a record. Deletes one that has expired.
     pub(super) async fn has_run(&self, slot: &str) -> Result<bool> {
         let mut reply = read(&self.core, self.done_key(slot)?.as_bytes(), GetOptions::new()).await?;
-        let at = self.read_at(&reply);
         let Some(record) = reply.take_kvs().pop() else { return Ok(false) };
-        let Some(lifetime) = Lifetime::of(&record, at) else { return Ok(true) };
-        if lifetime.seems_over(at.now) {
-            if self.run_off(lease_of(&record)).await.is_some_and(|passed| passed >= lifetime.third()) {
-                self.discard(&record).await?;
-                return Ok(false);
+        let term = term_of(reply.header());
+        let counts = match Expiry::of(&record, self.now(), term) {
+            Expiry::NotYet => true,
+            Expiry::Passed => false,
+            Expiry::PassedInTermOfGrant => {
+                let id = lease_of(&record);
+                let lease =
+                    self.core.read(|_| async { self.core.client.lease_client().time_to_live(id, None).await }).await?;
+                lease.ttl() > FEW_SECONDS && term_of(lease.header()) == term
             }
-            self.sweep().await?;
-            // Another replica may have deleted it, too.
-            if self.record(slot).await?.is_none() {
-                return Ok(false);
-            }
-            tracing::warn!(
-                name = self.name.as_str(),
-                slot,
-                "a slot is skipped although its record is overdue by this clock: etcd has restarted, or a clock is wrong"
-            );
+        };
+        if !counts {
+            self.discard(&record).await?;
         }
-        if let Some(thirds) = lifetime.thirds(at.now) {
-            self.witness(format!("{}asked-{thirds}", self.tries_prefix(slot)?), lease_of(&record)).await;
-        }
-        Ok(true)
-    }
-
-    /// Returns how much time has at least passed since etcd has granted or extended a lease, if etcd tells.
-    async fn run_off(&self, lease: i64) -> Option<Duration> {
-        let left = self.core.call(self.core.client.lease_client().time_to_live(lease, None)).await.ok()?;
-        // etcd rounds down what remains.
-        let seconds = left.granted_ttl().saturating_sub(left.ttl()).saturating_sub(1);
-        u64::try_from(seconds).ok().map(Duration::from_secs)
-    }
-
-    /// Writes the date beside a record and on its lease, unless `key` exists. A job with only one slot has no other witness.
-    async fn witness(&self, key: String, lease: i64) {
-        let identity = self.core.identity.to_string();
-        let value = RecordValue { identity, at: self.now().unix_time(), ..RecordValue::default() };
-        let value = serde_json::to_string(&value).expect("it is plain data");
-        let is_new = Compare::version(&*key, CompareOp::Equal, 0);
-        let put = TxnOp::put(key, value, Some(PutOptions::new().with_lease(lease)));
-        // Without it, the record only stays longer.
-        let _ = self.core.write_once(&Txn::new().when([is_new]).and_then([put])).await;
-    }
-
-    fn read_at(&self, reply: &GetResponse) -> ReadAt {
-        ReadAt { now: self.now(), term: reply.header().map_or(0, ResponseHeader::raft_term) }
+        Ok(counts)
     }
 
     /// Returns the newest slot with a record that is due from `from` to before `before`, and that record.
@@ -156,26 +126,24 @@ impl JobRecords {
         Ok(())
     }
 
-    /// Discards the records that have expired.
+    /// Discards the records that have expired, and whose leases etcd has extended.
     pub(super) async fn sweep(&self) -> Result<()> {
-        let mut records = Vec::new();
-        let mut at = None;
         for room in [DONE, TRIES] {
             let prefix = self.name.beside(room);
             // The character after the slash.
             let end = format!("{}0", &prefix[..prefix.len() - 1]);
             let mut from = prefix.into_bytes();
             loop {
-                let mut page = read(&self.core, &from, GetOptions::new().with_range(&*end).with_limit(PAGE)).await?;
-                at = Some(self.read_at(&page));
-                records.extend(page.take_kvs());
-                let Some(last) = records.last().filter(|_| page.more()) else { break };
+                let page = read(&self.core, &from, GetOptions::new().with_range(&*end).with_limit(PAGE)).await?;
+                let has_expired =
+                    |record: &&KeyValue| Expiry::of(record, self.now(), term_of(page.header())) == Expiry::Passed;
+                let expired: Vec<_> = page.kvs().iter().filter(has_expired).collect();
+                for some in expired.chunks(AT_ONCE) {
+                    try_join_all(some.iter().map(|record| self.discard(record))).await?;
+                }
+                let Some(last) = page.kvs().last().filter(|_| page.more()) else { break };
                 from = [last.key(), &[0]].concat();
             }
-        }
-        let expired = expired(records, at.expect("there was a reply"));
-        for some in expired.chunks(AT_ONCE) {
-            try_join_all(some.iter().map(|record| self.discard(record))).await?;
         }
         Ok(())
     }
@@ -196,7 +164,7 @@ impl JobRecords {
                 }
                 Err(error) => return Err(error),
             };
-            Ok(header.as_ref().map_or(0, ResponseHeader::raft_term))
+            Ok(term_of(header.as_ref()))
         })
         .await
     }
@@ -205,6 +173,10 @@ impl JobRecords {
     pub(super) async fn revoke(&self, lease: i64) {
         let _ = timeout(self.core.call_limit, self.core.revoke(lease)).await;
     }
+}
+
+fn term_of(header: Option<&ResponseHeader>) -> u64 {
+    header.map_or(0, ResponseHeader::raft_term)
 }
 
 pub(super) fn status_key(name: &Name) -> String {

@@ -14,6 +14,8 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// A job with the default `keep` of 7 days.
 struct Job {
     etcd: FakeEtcd,
+    /// It only sets the date, so that `etcd` does not know of that.
+    machine: FakeEtcd,
     once: Once,
     begun: Instant,
 }
@@ -22,7 +24,12 @@ impl Job {
     async fn new() -> TestResult<Self> {
         let etcd = FakeEtcd::new();
         etcd.latency(Duration::from_millis(1));
-        Ok(Self { once: etcd.session(10 * DAY).await?.once("job"), etcd, begun: Instant::now() })
+        Ok(Self {
+            once: etcd.session(10 * DAY).await?.once("job"),
+            etcd,
+            machine: FakeEtcd::new(),
+            begun: Instant::now(),
+        })
     }
 
     /// Returns the date on a machine that is so many days ahead.
@@ -32,7 +39,7 @@ impl Job {
 
     /// Returns whether such a machine runs `slot`.
     async fn runs(&self, ahead: i32, slot: &str) -> TestResult<bool> {
-        self.etcd.set_date(self.date(ahead));
+        self.machine.set_date(self.date(ahead));
         Ok(self.once.run(slot, async || ()).await?.is_some())
     }
 
@@ -60,30 +67,22 @@ impl Job {
 
 /// One machine has a wrong date. It runs some slots, and asks for those of the others, again and again.
 #[tokio::test(start_paused = true)]
-async fn one_wrong_clock_repeats_no_slot() -> TestResult {
+async fn a_wrong_clock_alone_repeats_no_slot() -> TestResult {
     for wrong in [-20_000, -8, 8, 20_000] {
-        // Without a restart, this holds for the whole time. With restarts, for a third of it.
-        for (restarts, rounds) in [(false, 14), (true, 5)] {
-            let job = Job::new().await?;
-            for round in 0..rounds {
-                for ahead in [0, wrong] {
-                    assert!(job.runs(ahead, &format!("{round} on {ahead}")).await?);
-                }
-                if restarts {
-                    job.restart().await;
-                }
-                for (ahead, writer) in [(wrong, 0), (wrong, wrong), (0, wrong), (0, 0)] {
-                    let slot = format!("0 on {writer}");
-                    assert!(!job.runs(ahead, &slot).await?, "{slot} by {ahead} in round {round}, restarts: {restarts}");
-                }
-                sleep(DAY / 2).await;
+        let job = Job::new().await?;
+        for round in 0..14 {
+            for ahead in [0, wrong] {
+                assert!(job.runs(ahead, &format!("{round} on {ahead}")).await?);
             }
+            for (ahead, writer) in [(wrong, 0), (wrong, wrong), (0, wrong), (0, 0)] {
+                assert!(!job.runs(ahead, &format!("0 on {writer}")).await?, "{writer} by {ahead} in round {round}");
+            }
+            sleep(DAY / 2).await;
         }
     }
     Ok(())
 }
 
-/// No other slot confirms that its time has passed.
 #[tokio::test(start_paused = true)]
 async fn a_job_with_one_slot_runs_again_in_time_although_etcd_restarts_daily() -> TestResult {
     let job = Job::new().await?;
@@ -96,20 +95,63 @@ async fn a_job_with_one_slot_runs_again_in_time_although_etcd_restarts_daily() -
         job.restart().await;
     }
     assert_eq!(days, [0, 7, 14, 21]);
-    let beside = job.etcd.client().await?.get("~session/try/", Some(GetOptions::new().with_prefix())).await?;
-    assert_eq!(beside.count(), 0, "what has confirmed the time goes with the record");
     Ok(())
 }
 
-/// Nobody has asked in between, so only the lease can confirm the clocks.
 #[tokio::test(start_paused = true)]
-async fn a_slot_runs_again_in_time_after_one_restart() -> TestResult {
+async fn a_slot_runs_again_in_time_whenever_etcd_has_restarted() -> TestResult {
+    for days in 0..7 {
+        let job = Job::new().await?;
+        assert!(job.runs(0, "slot").await?);
+        sleep(days * DAY).await;
+        job.restart().await;
+        sleep((7 - days) * DAY - DAY / 24).await;
+        assert!(!job.runs(0, "slot").await?, "too early");
+        sleep(DAY / 24).await;
+        assert!(job.runs(0, "slot").await?, "with a restart after {days} days");
+    }
+    Ok(())
+}
+
+/// The unit tests of users do so.
+#[tokio::test(start_paused = true)]
+async fn a_slot_runs_again_when_a_test_moves_the_clock_or_the_date_past_keep() -> TestResult {
     let job = Job::new().await?;
     assert!(job.runs(0, "slot").await?);
-    sleep(4 * DAY).await;
-    job.restart().await;
-    sleep(3 * DAY + DAY / 24).await;
+    tokio::time::advance(7 * DAY).await;
     assert!(job.runs(0, "slot").await?);
+    for (days, runs) in [(6, false), (8, true)] {
+        job.etcd.set_date(job.date(days));
+        assert_eq!(job.once.run("slot", async || ()).await?.is_some(), runs);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_the_last_release_has_written_beside_a_record_goes_with_it() -> TestResult {
+    let job = Job::new().await?;
+    assert!(job.runs(0, "slot").await?);
+    let lease = job.record("slot").await?.and_then(|record| record["kept"]["lease"].as_i64()).ok_or("no record")?;
+    let mut client = job.etcd.client().await?;
+    let value = json!({ "identity": "older", "token": 0, "at": 20_003 * DAY.as_secs() }).to_string();
+    client.put("~session/try/job/slot/asked-1", value, Some(PutOptions::new().with_lease(lease))).await?;
+    job.restart().await;
+    for (ahead, left) in [(6, 1), (8, 0)] {
+        assert!(job.runs(ahead, &format!("sweeps {ahead}")).await?);
+        assert_eq!(client.get("~session/try/", Some(GetOptions::new().with_prefix())).await?.count(), left);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_brief_keep_ends_the_first_success_early() -> TestResult {
+    for (keep, later, leases) in [(Duration::from_secs(2), Duration::from_secs(5), 1), (DAY / 24, 39 * DAY, 2)] {
+        let job = Job::new().await?;
+        job.once.clone().keep(keep).keep_success(400 * DAY).run("slot", async || ()).await?;
+        sleep(later).await;
+        // One is the session's.
+        assert_eq!(job.etcd.client().await?.leases().await?.leases().len(), leases);
+    }
     Ok(())
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Model {
     watches: FakeWatches,
     cluster: u64,
     /// How often it has elected a leader: itself, at every start.
-    term: u64,
+    pub(super) term: u64,
 }
 
 /// The only member.
