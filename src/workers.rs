@@ -7,13 +7,12 @@
 //!
 //! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger.
 
-use std::convert::Infallible;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
-use std::thread;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::JoinHandle;
 
 use crate::sync::lock;
 
@@ -23,46 +22,58 @@ const NUDGE: Duration = Duration::from_millis(100);
 /// The name of the thread. Linux shows 15 characters of it.
 const THREAD: &str = "tenure-nudger";
 
+/// The thread runs while this is not empty. Only the thread removes entries.
 static NUDGERS: Mutex<Vec<Weak<Nudger>>> = Mutex::new(Vec::new());
 
-/// A thread that spawns an empty task now and then. The worker that wakes up for it takes over the timers and sockets, if
-/// nobody drives them. All sessions of a runtime share the thread, and it ends with the last of them.
+/// While this exists, a thread spawns an empty task in its runtime now and then. The worker that wakes up for it takes over the
+/// timers and sockets, if nobody drives them. All nudgers share the thread, and it ends after the last of them.
 pub(crate) struct Nudger {
-    runtime: Id,
-    /// Dropping it ends the thread.
-    _alive: Sender<Infallible>,
+    runtime: Handle,
+    /// The sessions that one worker has opened share their nudger. Runtimes have an id only since tokio 1.49.
+    worker: ThreadId,
+    last_nudge: Mutex<JoinHandle<()>>,
 }
 
 impl Nudger {
-    /// Returns `None` if the runtime has no second worker, or if the system allows no further thread.
+    /// Call it in a task of `runtime`. Returns `None` if that has no second worker, or if the system allows no further thread.
     pub(crate) fn of(runtime: &Handle) -> Option<Arc<Self>> {
         if runtime.metrics().num_workers() == 1 {
             return None;
         }
+        let worker = thread::current().id();
         let mut nudgers = lock(&NUDGERS);
-        nudgers.retain(|nudger| nudger.strong_count() > 0);
-        if let Some(shared) = nudgers.iter().filter_map(Weak::upgrade).find(|nudger| nudger.runtime == runtime.id()) {
+        if let Some(shared) = nudgers.iter().filter_map(Weak::upgrade).find(|nudger| nudger.worker == worker) {
             return Some(shared);
         }
-        let (alive, ended) = channel();
-        let nudged = runtime.clone();
-        let started = thread::Builder::new().name(THREAD.to_owned()).spawn(move || {
-            let mut nudge = nudged.spawn(async {});
-            while ended.recv_timeout(NUDGE) == Err(RecvTimeoutError::Timeout) {
-                // They would pile up in a runtime that hangs.
-                if nudge.is_finished() {
-                    nudge = nudged.spawn(async {});
-                }
+        if nudgers.is_empty() {
+            let started = thread::Builder::new().name(THREAD.to_owned()).spawn(nudge_all);
+            if let Err(error) = started {
+                drop(nudgers);
+                tracing::warn!(%error, "cannot start a thread: a task that blocks its worker can now stop the renewals");
+                return None;
             }
-        });
-        if let Err(error) = started {
-            drop(nudgers);
-            tracing::warn!(%error, "cannot start a thread: a task that blocks its worker can now stop the renewals");
-            return None;
         }
-        let nudger = Arc::new(Self { runtime: runtime.id(), _alive: alive });
+        let nudger = Arc::new(Self { runtime: runtime.clone(), worker, last_nudge: runtime.spawn(async {}).into() });
         nudgers.push(Arc::downgrade(&nudger));
         Some(nudger)
+    }
+}
+
+fn nudge_all() {
+    loop {
+        thread::sleep(NUDGE);
+        let mut nudgers = lock(&NUDGERS);
+        nudgers.retain(|nudger| nudger.strong_count() > 0);
+        if nudgers.is_empty() {
+            return;
+        }
+        for nudger in nudgers.iter().filter_map(Weak::upgrade) {
+            let mut nudge = lock(&nudger.last_nudge);
+            // They would pile up in a runtime that hangs.
+            if nudge.is_finished() {
+                *nudge = nudger.runtime.spawn(async {});
+            }
+        }
     }
 }
 
