@@ -383,3 +383,45 @@ async fn nohup_protects_a_command_without_proc() -> TestResult {
     })
     .await
 }
+
+/// `su -c` makes a session for its step. `runuser` resets the mark, and `timeout` then leaves the group.
+#[tokio::test]
+async fn a_step_that_its_parent_waits_for_ends_with_the_command() -> TestResult {
+    on_etcd(async |world| {
+        let wrappers = ["setsid", "prlimit --locks=unlimited timeout 600"];
+        let cases = wrappers.into_iter().flat_map(|wrapper| ["-TERM", "-KILL", "lost"].map(|end| (wrapper, end)));
+        let case = async |(name, (wrapper, end))| -> TestResult {
+            // It has run for longer than the longest time between two looks for steps.
+            let script = format!("{wrapper} sh -c 'sleep 1.5; echo $$; read word'; echo next step");
+            let mut script = Script::start(words(world, &format!("lock {name} --ttl=120s {PATIENT}")), &script)?;
+            let step = script.running.line().await?;
+            match end {
+                "lost" => drop(world.client().delete(world.keys(&format!("{name}/")).await.remove(0), None).await?),
+                signal => script.running.signal(signal).await?,
+            }
+            soon("it ends", script.running.child.wait()).await?;
+            until(&format!("{wrapper} ends after {end}"), async || !lives(&step)).await;
+            Ok(())
+        };
+        futures_util::future::try_join_all(cases.enumerate().map(case)).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_daemon_whose_parent_lives_is_spared_and_named() -> TestResult {
+    on_etcd(async |world| {
+        for then in ["wait", "sleep 600", "read word"] {
+            let script = format!(r#"exec 3<&0 bash -c 'setsid sh -c "echo \$\$; read word" <&3 & {then}; :'"#);
+            let mut script = Script::start(words(world, &format!("lock name {PATIENT}")), &script)?;
+            let daemon = script.running.line().await?;
+            script.running.signal("-TERM").await?;
+            script.note(&format!("process {daemon} has a session of its own")).await?;
+            soon("it ends", script.running.child.wait()).await?;
+            assert!(lives(&daemon), "{then}");
+        }
+        Ok(())
+    })
+    .await
+}

@@ -284,3 +284,23 @@ async fn the_settings_of_the_shell_are_not_restored() -> TestResult {
     })
     .await
 }
+
+/// ssh breaks, and the migration takes longer to stop than a server takes to survive SIGHUP.
+#[tokio::test]
+async fn a_job_that_stops_because_its_terminal_has_gone_is_not_done() -> TestResult {
+    on_etcd(async |world: &World| {
+        let script =
+            r#"trap "trap \"\" HUP; sleep 1.5; exit 0" HUP; echo ready; exec 2>&-; while :; do sleep 0.02; done"#;
+        // The kernel signals the leader of the session, and the foreground when that has ended.
+        for (slot, start) in [("as leader", "exec"), ("below a script", "")] {
+            let (mut typing, _keys) =
+                in_terminal(world, &format!("{start} {TENURE} once job '{slot}' -- sh -c '{script}'; :"))?;
+            typing.says("ready").await?;
+            typing.child.kill().await?;
+            let again = soon("the next try", world.session().await?.once("job").run(slot, async || ())).await?;
+            assert!(again.is_some(), "{slot}");
+        }
+        crate::fleet::forget_all(world).await
+    })
+    .await
+}

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
 //! | [`launcher`], [`child`] | How does the command start, and how is it watched? |
-//! | [`descendants`], [`reached`] | Which processes belong to the command, and when is each told to end? |
+//! | [`descendants`], [`steps`], [`stat`], [`reached`] | Which processes belong to the command, and when is each told to end? |
 //! | [`job`], [`terminal`] | When has it ended? Who has the terminal, and what does Ctrl-Z do? |
 //! | [`signals`] | Which signals are passed on, and which end `tenure`? |
 //! | [`watchdog`] | When does the command get SIGTERM and SIGKILL? |
@@ -23,5 +23,7 @@ pub(crate) mod lease_lock;
 mod reached;
 pub(crate) mod run;
 pub(crate) mod signals;
+mod stat;
+mod steps;
 pub(crate) mod terminal;
 pub(crate) mod watchdog;

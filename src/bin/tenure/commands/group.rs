@@ -41,7 +41,7 @@ pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<
 
 async fn run(command: &[OsString], signals: &mut Signals, output: Output) -> Result<Exit, Failure> {
     let group = Descendants::unmarked();
-    let mut job = Job::start(&mut launcher::command(command, group, None)?, group, None, output)?;
+    let mut job = Job::start(&mut launcher::command(command, &group, None)?, group, None, output)?;
     job.command_ended(signals).await?;
     Ok(Exit::of(job.finish(signals)?))
 }

@@ -4,13 +4,15 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{self, Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::Instant;
 
-use super::descendants::{Descendant, Descendants};
+use super::descendants::Descendants;
 use super::reached::Reached;
+use super::stat::Descendant;
 
 /// The child and its descendants, for the threads that signal them.
 #[derive(Debug)]
@@ -33,7 +35,7 @@ pub(crate) struct Told {
 impl Processes {
     /// Passes a signal on to the child's group.
     pub(crate) fn forward(&self, signal: Signal) {
-        if let Some(all) = *self.all() {
+        if let Some(all) = self.all().as_ref() {
             all.signal_group(signal);
         }
     }
@@ -74,21 +76,29 @@ impl Processes {
 
     /// After the end of the child, sends SIGTERM to the processes whose turn has come.
     pub(crate) fn tell_the_rest(&self) {
-        let Some(all) = *self.all() else { return };
-        let living = all.living();
+        let Some(living) = self.all().as_ref().map(Descendants::living) else { return };
         for process in self.reached().take_due(&living) {
             process.tell(Signal::TERM);
         }
     }
 
     pub(crate) fn kill(&self) {
-        if let Some(all) = *self.all() {
+        if let Some(all) = self.all().as_ref() {
             all.kill();
         }
     }
 
     pub(crate) fn have_ended(&self) -> bool {
-        self.all().is_none_or(|all| all.have_ended())
+        self.all().as_ref().is_none_or(Descendants::have_ended)
+    }
+
+    /// Returns when to call it again. After a request to end, all processes stay remembered.
+    pub(crate) fn remember_steps(&self) -> Duration {
+        self.all().as_ref().filter(|_| self.told().is_none()).map_or(Duration::MAX, Descendants::remember_steps)
+    }
+
+    pub(crate) fn spared(&self) -> Vec<Pid> {
+        self.all().as_ref().map(Descendants::spared).unwrap_or_default()
     }
 
     fn has_child_ended(&self) -> bool {

@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::child::{Change, Child, Processes};
-use super::descendants::Descendants;
+use super::descendants::{Descendants, STEPS_INTERVAL};
 use super::held::Hold;
 use super::launcher;
 use super::signals::{ENDING, Signals};
@@ -117,8 +117,10 @@ impl<'a> Job<'a> {
 
     /// Waits until the command itself has ended, and passes signals on to it. Dropping the future loses nothing.
     pub(crate) async fn command_ended(&mut self, signals: &mut Signals) -> io::Result<()> {
+        let mut pause = STEPS_INTERVAL;
         loop {
             let kill_time = self.kill_time();
+            let is_working = self.under.is_some() && self.stopped.is_none();
             tokio::select! {
                 // What arrived before the end was for the command.
                 biased;
@@ -131,6 +133,8 @@ impl<'a> Job<'a> {
                     Change::Stopped(signal) => self.stopped = Some(signal),
                 },
                 () = sleep(RETRY), if self.stopped.is_some_and(asks) => {}
+                // Somebody else may kill the command.
+                () = sleep(pause), if is_working => pause = self.processes.remember_steps(),
                 () = reach(kill_time) => self.kill_as_overdue(),
             }
             if let Some(signal) = self.stopped {
@@ -142,6 +146,7 @@ impl<'a> Job<'a> {
     fn pass_on(&mut self, signal: Signal) {
         match signal {
             Signal::CONT => self.resume(),
+            Signal::HUP if self.terminal.as_ref().is_some_and(Terminal::has_gone) => self.tell(Signal::HUP),
             Signal::HUP => {
                 self.hung_up = Some(Instant::now());
                 self.processes.forward(Signal::HUP);
@@ -162,7 +167,12 @@ impl<'a> Job<'a> {
     fn after_command(&mut self, fatal: Option<i32>, signals: &Signals) {
         self.had_terminal = self.take_back();
         let ended_by = |signal: &Signal| fatal == Some(signal.as_raw());
-        if self.hung_up.is_some_and(|at| at.elapsed() > SURVIVAL) && !ended_by(&Signal::HUP) {
+        if let Some(terminal) = self.terminal.as_ref().filter(|terminal| terminal.has_gone()) {
+            // The kernel sends SIGHUP to the foreground, and perhaps not here.
+            if terminal.is_lent() {
+                signals.assume_hang_up();
+            }
+        } else if self.hung_up.is_some_and(|at| at.elapsed() > SURVIVAL) && !ended_by(&Signal::HUP) {
             signals.forget_hang_up();
         }
         let received = signals.told_to_end();
@@ -307,6 +317,12 @@ impl<'a> Job<'a> {
 
     /// Returns how the command has ended, and restores the terminal if the command could not.
     pub(crate) fn finish(self, signals: &mut Signals) -> io::Result<ExitStatus> {
+        if self.end.is_some() {
+            for id in self.processes.spared() {
+                let id = id.as_raw_nonzero();
+                self.note(format_args!("process {id} has a session of its own, so it may be a daemon, and goes on"));
+            }
+        }
         let had_terminal = self.had_terminal;
         let status = self.child.reap()?;
         if let Some(terminal) = self.terminal.filter(|_| had_terminal && status.signal().is_some()) {

@@ -33,7 +33,7 @@ pub(crate) struct KillHelper {
 
 impl KillHelper {
     /// The helper keeps `kept` open for as long as it lives.
-    pub(crate) fn start(descendants: Descendants, kept: Option<File>) -> io::Result<Self> {
+    pub(crate) fn start(descendants: &Descendants, kept: Option<File>) -> io::Result<Self> {
         let mut command = launcher::this_program()?;
         command.arg(ASKED).arg(descendants.session.to_string()).args(descendants.mark.map(|mark| mark.to_string()));
         command.stdin(Stdio::piped()).stdout(kept.map_or_else(Stdio::null, Stdio::from)).stderr(Stdio::null());
@@ -74,7 +74,7 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     let mark = args.next().and_then(|mark| mark.to_str()?.parse().ok());
     // Does not use `Stdin`, which would buffer what it reads.
     let pipe = io::stdin().as_fd().try_clone_to_owned().ok()?;
-    let mut descendants = Descendants { group: None, mark, session };
+    let mut descendants = Descendants { mark, session, ..Descendants::unmarked() };
     guard(&mut descendants, pipe.into());
     descendants.kill();
     let mut pause = Duration::from_micros(250);
@@ -89,10 +89,13 @@ pub(crate) fn run_if_asked() -> Option<u8> {
 fn guard(descendants: &mut Descendants, mut pipe: File) {
     let mut until: Option<Instant> = None;
     loop {
+        // The command dies with `tenure`, and its steps then have no parent.
+        let pause = descendants.remember_steps();
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        let timeout = left.and_then(|left| Timespec::try_from(left).ok());
+        let timeout = left.and_then(|left| Timespec::try_from(left.min(pause)).ok());
         match poll(&mut [PollFd::new(&pipe, PollFlags::IN)], timeout.as_ref()) {
             Err(rustix::io::Errno::INTR) => {}
+            Ok(0) if left > Some(pause) => {}
             Ok(0) => {
                 descendants.kill();
                 until = None;

@@ -30,7 +30,11 @@ pub(crate) fn this_program() -> io::Result<Command> {
 
 /// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that started
 /// it ends.
-pub(crate) fn command(program: &[OsString], descendants: Descendants, at_death: Option<Signal>) -> io::Result<Command> {
+pub(crate) fn command(
+    program: &[OsString],
+    descendants: &Descendants,
+    at_death: Option<Signal>,
+) -> io::Result<Command> {
     let mut command = this_program()?;
     let numbers = [getpid().as_raw_nonzero().get(), at_death.map_or(0, Signal::as_raw)];
     command.arg(ASKED).args(numbers.map(|number| number.to_string()));

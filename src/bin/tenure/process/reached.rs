@@ -10,7 +10,7 @@ use std::collections::{HashMap, HashSet};
 
 use rustix::process::{Pid, Signal};
 
-use super::descendants::Descendant;
+use super::stat::Descendant;
 
 /// Who has got a request to end.
 #[derive(Debug, Default)]

@@ -117,7 +117,7 @@ fn start<'a>(
         Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
         Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
-    let mut command = launcher::command(command, descendants, Some(Signal::KILL))?;
+    let mut command = launcher::command(command, &descendants, Some(Signal::KILL))?;
     let _lock = lease_lock::inheritable(lease_dir, hold.lease())?;
     Job::start(command.envs(env).envs(own), descendants, Some(under), output)
 }
@@ -145,7 +145,7 @@ async fn watch(
     output: Output,
 ) -> Result<Outcome, Failure> {
     let descendants = Descendants::marked();
-    let kill_helper = lease_lock::take(lease_dir, hold.lease()).and_then(|lock| KillHelper::start(descendants, lock));
+    let kill_helper = lease_lock::take(lease_dir, hold.lease()).and_then(|lock| KillHelper::start(&descendants, lock));
     let kill_helper = kill_helper.map_err(cannot_start("a process"))?;
     let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
     let mut job = start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;

@@ -71,6 +71,13 @@ impl Signals {
         ENDING.into_iter().find(|signal| signal.as_raw() as usize == last).or(hang_up)
     }
 
+    /// Notes a SIGHUP that only the command has got, unless it is ignored.
+    pub(crate) fn assume_hang_up(&self) {
+        if self.streams.iter().any(|(signal, _)| *signal == Signal::HUP) {
+            self.hung_up.store(true, Ordering::SeqCst);
+        }
+    }
+
     /// Forgets SIGHUP, because the command has survived it.
     pub(crate) fn forget_hang_up(&self) {
         self.hung_up.store(false, Ordering::SeqCst);

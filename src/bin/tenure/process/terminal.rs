@@ -1,6 +1,7 @@
 //! Lends the terminal to the command, as a shell does. Ctrl-C and Ctrl-Z reach the command, and Ctrl-Z stops `tenure`,
 //! too.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _, stdin, stdout};
 use std::iter::successors;
@@ -18,6 +19,7 @@ pub(crate) struct Terminal {
     ours: Pid,
     /// The settings before it was lent.
     modes: Option<Termios>,
+    is_lent: Cell<bool>,
 }
 
 impl Terminal {
@@ -27,15 +29,27 @@ impl Terminal {
         let device = File::options().read(true).write(true).open("/dev/tty");
         // There may be no /dev/tty after `chroot`.
         let device = device.or_else(|_| stdin().as_fd().try_clone_to_owned().map(File::from)).ok()?;
-        let mut terminal = Self { device, ours, modes: None };
+        let mut terminal = Self { device, ours, modes: None, is_lent: Cell::new(false) };
         terminal.owner()?;
         terminal.save();
+        // The launcher lends it then.
+        terminal.is_lent.set(terminal.is_ours() && is_for_command());
         Some(terminal)
     }
 
     /// Returns whether we are in the foreground.
     pub(crate) fn is_ours(&self) -> bool {
         self.owner() == Some(self.ours)
+    }
+
+    /// Returns whether it has hung up, as when ssh breaks.
+    pub(crate) fn has_gone(&self) -> bool {
+        self.owner().is_none()
+    }
+
+    /// Returns whether the command has it, or had it when it hung up.
+    pub(crate) fn is_lent(&self) -> bool {
+        self.is_lent.get()
     }
 
     /// Returns whether another process of our group has lent it to a command, such as a second `tenure` in a script.
@@ -73,7 +87,14 @@ impl Terminal {
     }
 
     fn pass(&self, from: Pid, to: Pid) -> bool {
-        self.owner() == Some(from) && tcsetpgrp(&self.device, to).is_ok()
+        if self.owner() != Some(from) {
+            return false;
+        }
+        let is_passed = tcsetpgrp(&self.device, to).is_ok();
+        if is_passed {
+            self.is_lent.set(to != self.ours);
+        }
+        is_passed
     }
 
     fn owner(&self) -> Option<Pid> {
