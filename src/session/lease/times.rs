@@ -22,9 +22,9 @@ pub(crate) fn jeopardy(sent: Moment, ttl: Duration) -> Moment {
 }
 
 /// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy begins, with
-/// time to connect again.
-pub(crate) fn interval(ttl: Duration) -> Duration {
-    ttl / 6
+/// time to connect again. If answers are late, more renewals are on their way.
+pub(crate) fn interval(ttl: Duration, answered: bool) -> Duration {
+    ttl / if answered { 6 } else { 12 }
 }
 
 /// Returns when another stream is to ask elsewhere, beside so many that are silent, if the last acknowledged renewal was sent
@@ -73,15 +73,15 @@ mod tests {
     /// It may begin just before a renewal, and a new connection takes time.
     #[test]
     fn an_outage_of_four_seconds_is_over_before_jeopardy() {
-        let over = at(0) + interval(TTL) + Duration::from_secs(4);
+        let over = at(0) + interval(TTL, true) + Duration::from_secs(4);
         assert!(jeopardy(at(0), TTL).since(over) > Duration::from_millis(900));
     }
 
     #[test]
     fn answers_after_half_of_the_ttl_keep_the_lease_out_of_jeopardy() {
         // Just before the next answer arrives, for a renewal that was sent an interval later.
-        let oldest = at(0) + TTL / 2 + interval(TTL);
-        assert!(oldest <= jeopardy(at(0), TTL));
+        let oldest = at(0) + TTL / 2 + interval(TTL, false);
+        assert!(oldest < jeopardy(at(0), TTL));
         assert!(patience(TTL) > TTL / 2);
     }
 

@@ -7,7 +7,7 @@
 //! 3. On a client of the user's, etcd-client hides what the first reply of a stream states. That reply then proves nothing, and a
 //!    second renewal follows at once. If that takes long, the session asks etcd how long the lease lives. It also does so
 //!    behind a proxy, whose first reply can come too late.
-//! 4. Renewals keep their interval while an answer is missing. If that takes long, other streams ask elsewhere.
+//! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
 
 use std::collections::VecDeque;
@@ -145,7 +145,7 @@ impl Renewals<'_> {
                 if lease.sent() > *unanswered.front().unwrap_or(&last) {
                     return StreamEnd::Overtaken;
                 }
-                let due = last + times::interval(lease.ttl).mul_f64(share);
+                let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
                 tokio::select! {
                     reply = replies.message() => {
                         match self.take(reply, unanswered.pop_front()).await {
