@@ -70,6 +70,8 @@ struct EntryOrder {
     delayed: BTreeSet<PlaceId>,
     /// Waiters whose step is due when those before them have entered.
     parked: BTreeSet<PlaceId>,
+    /// The most that were delayed at once in this outage.
+    most: usize,
 }
 
 /// A request on its way.

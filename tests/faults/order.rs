@@ -56,3 +56,20 @@ async fn readers_and_other_names_do_not_wait_for_that_order() -> TestResult {
     assert!(back.elapsed() < 40 * ROUND_TRIP, "{:?}", back.elapsed());
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_delayed_callers_do_not_take_a_round_trip_each() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let semaphore = etcd.session(Duration::from_secs(10)).await?.semaphore("name", 1_000);
+    etcd.latency(ROUND_TRIP / 2);
+    etcd.kill();
+    let restart = async {
+        sleep(Duration::from_secs(1)).await;
+        etcd.restart();
+        Instant::now()
+    };
+    let (permits, back) = tokio::join!(try_join_all((0..300).map(|_| semaphore.acquire())), restart);
+    permits?;
+    assert!(back.elapsed() < 80 * ROUND_TRIP, "{:?}", back.elapsed());
+    Ok(())
+}

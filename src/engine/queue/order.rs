@@ -2,11 +2,15 @@
 //!
 //! 1. etcd applies requests that travel together in any order. So waiters that an outage has delayed enter one after the
 //!    other, and later ones wait for them. Readers that follow each other enter together.
-//! 2. Without an outage, nobody waits for the request of another.
+//! 2. That takes [`MOST_ROUND_TRIPS`]. If more have been delayed, neighbours enter together, too.
+//! 3. Without an outage, nobody waits for the request of another.
 
 use super::{Context, EntryOrder, Queue, Stage};
 use crate::engine::messages::PlaceId;
 use crate::engine::rule::Lane;
+
+/// Each one makes the outage longer for all later callers.
+const MOST_ROUND_TRIPS: usize = 50;
 
 impl Queue {
     pub(in crate::engine) fn keep_order(&mut self, id: PlaceId) {
@@ -25,10 +29,12 @@ impl Queue {
 
     /// Makes the steps due whose turn has come. Returns the youngest place that may enter.
     pub(super) fn admit_in_order(&mut self, context: &Context) -> PlaceId {
-        let EntryOrder { delayed, parked } = &mut self.order;
+        let EntryOrder { delayed, parked, most } = &mut self.order;
+        *most = if delayed.is_empty() { 0 } else { delayed.len().max(*most) };
+        let neighbours = delayed.iter().take(most.div_ceil(MOST_ROUND_TRIPS));
         let is_reader = |id: &&PlaceId| self.places[*id].rule.lane() == Lane::Readers;
         let readers = delayed.iter().take(context.config.limits.in_flight_permits).take_while(is_reader);
-        let youngest = readers.last().or(delayed.first()).copied().unwrap_or(PlaceId::MAX);
+        let youngest = readers.last().max(neighbours.last()).copied().unwrap_or(PlaceId::MAX);
         while let Some(&id) = parked.range(..=youngest).next_back() {
             parked.remove(&id);
             self.due.push_front(id);
