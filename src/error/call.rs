@@ -42,7 +42,7 @@ impl CallError {
         matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if status.message() == OVERLOAD)
     }
 
-    /// Returns whether the request was probably lost, with its member or with etcd's leader.
+    /// Returns whether the request was probably lost, with its member or on its way to etcd's leader.
     pub(crate) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if is_abandoned(status))
     }

@@ -6,7 +6,9 @@
 //!    them again. Renewal streams go on, since late answers count: beside one that is silent, the session opens another one.
 //! 4. A stream of the user's ends when its member is dead. The user's other requests go on, because their answers may still come.
 
+use std::future::pending;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
 
@@ -16,6 +18,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture};
 use http::{Request, Response, Uri, request::Parts};
 use http_body::Frame;
 use prost::Message as _;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, body::Body};
 use tower::BoxError;
 
@@ -23,15 +26,22 @@ use super::caller::Origin;
 use super::first_reply;
 use super::health::LinkHealth;
 use super::link::Link;
+use super::login::AUTHENTICATE;
 use super::request_kind::{PREFIX, RequestKind};
+use super::times::SILENCE_THRESHOLD;
 use crate::error::abandoned;
 use crate::sync::lock;
+
+/// HTTP/2 sends so much in one frame. Others can overtake a larger request on the network.
+const SMALL_BYTES: usize = 16_384;
 
 pub(super) struct Exchange {
     health: Arc<LinkHealth>,
     uri: Uri,
     /// Known when the first message leaves.
     kind: OnceLock<RequestKind>,
+    /// How many bytes have left.
+    length: AtomicUsize,
     unread: Mutex<Option<Body>>,
 }
 
@@ -50,7 +60,13 @@ struct Incoming {
 
 impl Exchange {
     pub(super) fn new(health: Arc<LinkHealth>, uri: Uri, body: Body) -> Arc<Self> {
-        Arc::new(Self { health, uri, kind: OnceLock::new(), unread: Mutex::new(Some(body)) })
+        Arc::new(Self {
+            health,
+            uri,
+            kind: OnceLock::new(),
+            length: AtomicUsize::new(0),
+            unread: Mutex::new(Some(body)),
+        })
     }
 
     pub(super) async fn send(
@@ -60,15 +76,35 @@ impl Exchange {
         origin: Origin,
     ) -> Result<Response<Body>, BoxError> {
         let request = Request::from_parts(head, Body::new(Outgoing { exchange: self.clone(), body: None }));
+        let sent = Instant::now();
         let mut moved = self.end_of_stream(origin);
         let response = tokio::select! {
             biased;
             response = link.call(request) => response?,
-            () = self.health.until_lost(), if origin == Origin::Crate => return Err(abandoned().into()),
+            () = self.until_lost(link), if origin == Origin::Crate => return Err(abandoned().into()),
             Some(()) = OptionFuture::from(moved.as_mut()) => return Err(abandoned().into()),
         };
         self.judge(response.headers());
+        // etcd may refuse a write before Raft has it.
+        if self.kind() == RequestKind::Write && !response.headers().contains_key(Status::GRPC_STATUS) {
+            self.health.note_write(sent);
+        }
         Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, has_begun: false, moved })))
+    }
+
+    /// Completes when the request is probably lost: its member is replaced, or a later write has overtaken it.
+    async fn until_lost(&self, link: &Link) {
+        let overtaken = async {
+            sleep(SILENCE_THRESHOLD).await;
+            if self.uri.path() == AUTHENTICATE {
+                // Others overtake it while etcd checks the password. Only behind a proxy can a copy help.
+                Box::pin(link.look_for_spread()).await;
+            } else if self.kind() == RequestKind::Write && self.length.load(Relaxed) <= SMALL_BYTES {
+                return self.health.until_overtaken().await;
+            }
+            pending().await
+        };
+        self.health.replaced.run_until_cancelled(overtaken).await;
     }
 
     /// Returns what ends the request after its response has begun.
@@ -121,7 +157,8 @@ impl http_body::Body for Outgoing {
         if let Some(Ok(frame)) = &frame
             && let Some(message) = frame.data_ref()
         {
-            let Exchange { health, uri, kind, .. } = &*self.exchange;
+            let Exchange { health, uri, kind, length, .. } = &*self.exchange;
+            length.fetch_add(message.len(), Relaxed);
             health.ask(*kind.get_or_init(|| RequestKind::of(uri.path(), message)));
         }
         Poll::Ready(frame)

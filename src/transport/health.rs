@@ -5,14 +5,14 @@ use std::sync::{Mutex, MutexGuard};
 
 use etcd_client::proto::PbResponseHeader;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::caller::Spread;
 use super::request_kind::RequestKind;
 use super::status_class::StatusClass;
-use super::times::SILENCE_THRESHOLD;
+use super::times::{HEAD_START, SILENCE_THRESHOLD};
 use super::unanswered::Unanswered;
 use super::warnings;
 use crate::error::explain;
@@ -31,8 +31,8 @@ pub(super) struct LinkHealth {
     pub(super) replaced: CancellationToken,
     /// Each stream of the user's has a receiver, and ends when this is true.
     pub(super) is_dead: watch::Sender<bool>,
-    /// The newest term of Raft in a reply, or 0.
-    term: watch::Sender<u64>,
+    /// When the last write was sent that was answered promptly.
+    prompt_write: watch::Sender<Option<Instant>>,
     /// The id of the member in the last reply, or 0.
     member: AtomicU64,
     pub(super) spread: Spread,
@@ -43,29 +43,35 @@ impl LinkHealth {
         Self { spread, ..Self::default() }
     }
 
-    /// Notes who has answered, and in which term.
+    /// Notes who has answered.
     pub(super) fn read_header(&self, header: &PbResponseHeader) {
         let last = self.member.swap(header.member_id, Relaxed);
         if last != 0 && header.member_id != 0 && last != header.member_id {
             self.spread.note();
         }
-        self.term.send_if_modified(|term| {
-            let is_election = *term != 0 && *term < header.raft_term;
-            *term = header.raft_term.max(*term);
-            is_election
-        });
     }
 
-    /// Completes when a request that leaves now is probably lost: its member is replaced, or etcd has another leader. A follower
-    /// says nothing if the leader dies to which it has passed a request.
-    pub(super) async fn until_lost(&self) {
-        let sent = Instant::now();
-        let elected = async {
-            let _ = self.term.subscribe().changed().await;
-            // The election may have been long ago.
-            sleep_until(sent + SILENCE_THRESHOLD).await;
-        };
-        self.replaced.run_until_cancelled(elected).await;
+    /// Notes the answer to a write that was `sent` then.
+    pub(super) fn note_write(&self, sent: Instant) {
+        if sent.elapsed() < SILENCE_THRESHOLD {
+            self.prompt_write.send_replace(Some(sent));
+        }
+    }
+
+    /// Completes when a write that leaves from now on is answered promptly. etcd applies writes in their order, so an older one
+    /// is lost then. A follower says nothing if a write does not reach its leader.
+    pub(super) async fn until_overtaken(&self) {
+        let now = Instant::now();
+        let mut prompt = self.prompt_write.subscribe();
+        loop {
+            // If nobody writes, a health check will.
+            self.ask(RequestKind::Write);
+            if timeout(SILENCE_THRESHOLD, prompt.wait_for(|sent| *sent >= Some(now))).await.is_ok() {
+                break;
+            }
+        }
+        // Both answers may come together.
+        sleep(HEAD_START).await;
     }
 
     /// Notes that a message leaves.

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error, ResponseHeader, Txn, TxnOp};
-use futures_util::future::{Either, select, try_join_all};
+use futures_util::future::{Either, join_all, select, try_join_all};
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -15,6 +15,9 @@ use super::request_kind::RequestKind;
 use super::status_class::StatusClass;
 use super::times::CALL_TIMEOUT;
 use crate::error::{Verdict, verdict};
+
+/// Twice round three members.
+const SPREAD_SAMPLES: usize = 6;
 
 const ANY_KEY: &str = "\0";
 
@@ -46,14 +49,30 @@ impl Link {
         comparisons.try_any(std::future::ready).await
     }
 
+    /// Finds out whether several members answer on this link. Each answers an empty transaction by itself, and without a login.
+    pub(super) async fn look_for_spread(&self) {
+        let ask = async |_| {
+            let reply = self.client(None).await.ok()?.txn(Txn::new()).await.ok()?;
+            self.health.read_header(&reply.header()?.0);
+            Some(())
+        };
+        join_all((0..SPREAD_SAMPLES).map(ask)).await;
+    }
+
     async fn check_one(&self, kind: RequestKind) -> Result<(), Status> {
         let options = ConnectOptions::new().with_require_leader(true);
         // etcd refuses a stream at once if it has no token, and any request if its token has expired.
         let token = self.token().filter(|_| kind.is_stream());
         let mut client = self.client_with_token(token, Some(options)).await.map_err(status_of)?;
+        let sent = Instant::now();
         let answer = timeout(CALL_TIMEOUT, send(&mut client, kind)).await.map_err(|_| unreachable("no answer"))?;
         match answer.map_err(status_of) {
-            Ok(Some(header)) => self.health.read_header(&header.0),
+            Ok(Some(header)) => {
+                self.health.read_header(&header.0);
+                if kind == RequestKind::Write {
+                    self.health.note_write(sent);
+                }
+            }
             Ok(None) => {}
             Err(status) => match StatusClass::of(&status) {
                 StatusClass::Serves => {}

@@ -267,3 +267,23 @@ async fn requests_are_hedged_behind_a_proxy_that_spreads_them() -> TestResult {
     }
     Ok(())
 }
+
+/// HAProxy adds no header, and etcd names no member in a refusal.
+#[tokio::test]
+async fn a_login_gets_round_a_frozen_member_behind_a_proxy_that_spreads_requests() -> TestResult {
+    if Haproxy.is_missing() {
+        return Ok(());
+    }
+    let world = World::on(Etcd::cluster(3).await?).await?;
+    crate::common::enable_auth(&world).await?;
+    let frozen = follower(&world.etcd).await?;
+    // The first request is a health check, and the second one the login.
+    let members = [frozen + 2, frozen, frozen + 1].map(|member| world.etcd.endpoints().remove(member % 3));
+    let servers = members.map(|member| format!(" server {member} {member} proto h2\n")).concat();
+    let limits = "timeout connect 1s\n timeout client 1m\n timeout server 1m";
+    let listener = format!("listen etcd\n mode http\n balance roundrobin\n bind {LISTEN} proto h2\n {limits}\n");
+    let haproxy = Haproxy.start(&(listener + &servers)).await?;
+    world.etcd.pause(frozen)?;
+    tenure::connect_client(&haproxy.endpoint, || Ok(tenure::connect_options().with_user("user", "user"))).await?;
+    Ok(())
+}

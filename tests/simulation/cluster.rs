@@ -27,6 +27,8 @@ pub(crate) enum Fault {
     Isolated,
     /// Its disk hangs: it applies nothing, and passes renewals on.
     Stalled,
+    /// Its writes do not reach etcd's leader, and nobody notices.
+    LosesWrites,
     /// It leaves these kinds unanswered, or refuses them at once.
     Sick { kinds: Vec<Kind>, refuses: bool },
     /// Each request takes a time from this range. Renewals and watches do not wait for a disk.
@@ -58,7 +60,6 @@ pub(crate) struct Member {
     gives_up: Option<Millis>,
     /// The last revision that it has applied, while it lags.
     pub(crate) lags_at: Option<i64>,
-    pub(crate) term: u64,
     /// When its process last started.
     pub(crate) started: Millis,
 }
@@ -144,7 +145,6 @@ impl Cluster {
             let member = &mut self.members[index];
             if applies {
                 member.follows = self.leader;
-                member.term = self.term;
                 member.gives_up = None;
                 member.lags_at = None;
                 continue;

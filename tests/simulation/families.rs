@@ -130,6 +130,19 @@ fn reset() {
     });
 }
 
+/// The connections between the members break for a moment. A call with a limit of 3 s still succeeds.
+#[test]
+fn lost_writes() {
+    simulate(|plan| {
+        plan.service.load = Load::Busy;
+        plan.deploys_after = None;
+        for _ in 0..5 {
+            plan.fault(ALL, 300, LosesWrites).later(5_000);
+        }
+        survives(plan.at_most("failed_tries", 0), IDLE_BESIDE_SILENCE);
+    });
+}
+
 #[test]
 fn freeze() {
     simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Frozen), IDLE_BESIDE_SILENCE));

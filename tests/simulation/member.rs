@@ -136,10 +136,7 @@ impl Line {
     }
 
     fn reply(self, replies: &Replies, reply: &Bytes) {
-        let _ = replies.send(Ok(change_header(reply, |header| {
-            header.member_id = self.member as u64 + 1;
-            header.raft_term = look(|cluster| cluster.members[self.member].term) + 1;
-        })));
+        let _ = replies.send(Ok(change_header(reply, |header| header.member_id = self.member as u64 + 1)));
     }
 
     /// Counts a write or login that etcd is still working on as a copy. Equal reads can be those of two callers.
@@ -163,6 +160,7 @@ impl Line {
 
     /// A token is the time of its login.
     async fn log_in(self) -> Result<Bytes, Status> {
+        self.admit(Kind::Read).await?;
         count("logins");
         WORLD.passwords.work(fastrand::u64(60..100)).await;
         self.admit(Kind::Write).await?;
@@ -204,6 +202,9 @@ impl Line {
 
     /// The way through Raft. What was sent to a leader that has failed is lost.
     async fn agree(self, kind: Kind) -> Result<(), Status> {
+        if kind == Kind::Write && look(|cluster| cluster.has(self.member, &Fault::LosesWrites)) {
+            return pending().await;
+        }
         let term = look(|cluster| cluster.term);
         until(|cluster| cluster.applies(self.member)).await;
         if term != look(|cluster| cluster.term) {
