@@ -251,7 +251,8 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
         match failing {
             Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
             Failing::Restarts | Failing::ShutsDown | Failing::ShutsDownSlowly => {
-                let fail = |()| async {
+                let fail = async |_| {
+                    sleep(after).await;
                     if !matches!(failing, Failing::Restarts) {
                         shutdown.cancel();
                     }
@@ -260,8 +261,7 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
                     }
                     Err::<(), ()>(())
                 };
-                let ended =
-                    election.clone().grace(TTL).try_run("", shutdown.clone(), |term| work(term).then(fail)).await?;
+                let ended = election.clone().grace(TTL).try_run("", shutdown.clone(), fail).await?;
                 assert!(ended.is_err());
             }
         }

@@ -31,10 +31,10 @@ impl Queue {
     pub(super) fn admit_in_order(&mut self, context: &Context) -> PlaceId {
         let EntryOrder { delayed, parked, most } = &mut self.order;
         *most = if delayed.is_empty() { 0 } else { delayed.len().max(*most) };
-        let neighbours = delayed.iter().take(most.div_ceil(MOST_ROUND_TRIPS));
+        let last_neighbour = delayed.iter().nth(most.saturating_sub(1) / MOST_ROUND_TRIPS).or(delayed.last());
         let is_reader = |id: &&PlaceId| self.places[*id].rule.lane() == Lane::Readers;
         let readers = delayed.iter().take(context.config.limits.in_flight_permits).take_while(is_reader);
-        let youngest = readers.last().max(neighbours.last()).copied().unwrap_or(PlaceId::MAX);
+        let youngest = readers.last().max(last_neighbour).copied().unwrap_or(PlaceId::MAX);
         while let Some(&id) = parked.range(..=youngest).next_back() {
             parked.remove(&id);
             self.due.push_front(id);
