@@ -151,6 +151,7 @@ impl Line {
         }
         let reply = match method {
             "MemberList" => Ok(self.member_list()),
+            "Txn" if message.len() == 5 => ask_store(path, Body::new(Full::new(message))).await?.next().await,
             "Authenticate" => self.log_in().await,
             _ => self.call(kind, path, message).await,
         };
@@ -216,12 +217,10 @@ impl Line {
         Ok(())
     }
 
-    /// Waits for its turn, if etcd is overloaded.
+    /// Waits for its turn, if etcd is overloaded or still has a backlog.
     async fn load(self) {
         let load = |fault: &Fault| if let Fault::Overloaded(each) = *fault { Some(each) } else { None };
-        if let Some(each) = look(|cluster| cluster.find(self.member, load)) {
-            WORLD.capacity.work(each).await;
-        }
+        WORLD.capacity.work(look(|cluster| cluster.find(self.member, load)).unwrap_or(0)).await;
     }
 
     /// A renewal goes to the leader over HTTP. If that one is silent, it waits there, also after an election.
