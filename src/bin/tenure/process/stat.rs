@@ -1,6 +1,7 @@
 //! One process, as Linux shows it in `/proc`.
 
 use std::fs;
+use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
@@ -57,8 +58,11 @@ impl Descendant {
     }
 
     pub(crate) fn is_child_of_tenure(&self) -> bool {
-        let program = |id: Pid| fs::read_link(format!("/proc/{}/exe", id.as_raw_nonzero())).ok();
         self.parent.and_then(program).is_some_and(|parent| Some(parent) == program(getpid()))
+    }
+
+    pub(super) fn is_shell(&self) -> bool {
+        program(self.id).is_some_and(|program| program.to_string_lossy().ends_with("sh"))
     }
 
     pub(crate) fn ignores(&self, signal: Signal) -> bool {
@@ -71,6 +75,10 @@ impl Descendant {
             let _ = kill_process(self.id, signal);
         }
     }
+}
+
+fn program(id: Pid) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/{}/exe", id.as_raw_nonzero())).ok()
 }
 
 #[cfg(test)]

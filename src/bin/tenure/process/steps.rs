@@ -50,8 +50,8 @@ impl Steps {
 }
 
 fn waits_for(parent: &Descendant, child: &Descendant) -> bool {
-    // A script lets its background commands ignore this signal.
-    let is_background = child.ignores(Signal::QUIT) && !parent.ignores(Signal::QUIT);
+    // A shell lets its background commands ignore these signals.
+    let is_background = parent.is_shell() && (child.ignores(Signal::INT) || child.ignores(Signal::QUIT));
     let is_only_child = || children(parent.id) == [child.id];
     let is_waiting =
         || fs::read(format!("/proc/{}/wchan", parent.id.as_raw_nonzero())).is_ok_and(|at| at == b"do_wait");
