@@ -63,8 +63,9 @@ impl Expiry {
     /// `term` is the Raft term in which the record was read.
     pub(super) fn of(record: &KeyValue, now: Date, term: u64) -> Self {
         let Some(value) = RecordValue::of(record) else { return Self::NotYet };
+        let expires = value.expires.or(value.kept.map(|kept| kept.until));
         match value.kept {
-            _ if value.expires.is_none_or(|expires| now < expires) => Self::NotYet,
+            _ if expires.is_none_or(|expires| now < expires) => Self::NotYet,
             Some(kept) if kept.lease == lease_of(record) && kept.term == term => Self::PassedInTermOfGrant,
             _ => Self::Passed,
         }

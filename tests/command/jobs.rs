@@ -144,7 +144,7 @@ async fn short_runs_delete_all_records_that_are_overdue() -> TestResult {
 
 /// The record stands for one whose lease etcd has just extended.
 #[tokio::test]
-async fn a_quiet_job_says_that_it_skips_a_slot_in_doubt() -> TestResult {
+async fn a_slot_whose_time_is_over_runs_again_without_a_warning() -> TestResult {
     on_etcd(async |world: &World| {
         let options = PutOptions::new().with_lease(world.client().lease_grant(3_600, None).await?.id());
         let value =
@@ -152,7 +152,7 @@ async fn a_quiet_job_says_that_it_skips_a_slot_in_doubt() -> TestResult {
         world.client().put("~session/once/report/daily", value, Some(options)).await?;
         let ended = output(tenure(world, &["once", "--quiet", "report", "daily", "--", "false"])).await?;
         let said = String::from_utf8(ended.stderr)?;
-        assert!(ended.status.success() && said.contains("its record is overdue"), "{said}");
+        assert!(ended.status.code() == Some(1) && said.is_empty(), "{said}");
         forget_all(world).await
     })
     .await
@@ -164,12 +164,12 @@ async fn the_last_success_stays_a_metric_for_more_than_a_year() -> TestResult {
     on_etcd(async |world: &World| {
         let (_server, address) = serve(world, &[]).await?;
         // A name that is used only once does not stay that long.
-        for (slot, days) in [("november", 40), ("december", 400)] {
-            assert_eq!(code(world, &["once", "--keep=1s", "report", slot, "--", "true"]).await?.0, Some(0));
-            until("the status has expired", async || rows(world, &["ls"]).await.is_empty()).await;
+        for (slot, keep, days) in [("november", "--keep=1h", 40), ("december", "--keep=1s", 400)] {
+            assert_eq!(code(world, &["once", keep, "report", slot, "--", "true"]).await?.0, Some(0));
             let status = world.client().get("~session/job/report", None).await?.take_kvs().pop().ok_or("no status")?;
             assert_eq!(world.client().lease_time_to_live(status.lease(), None).await?.granted_ttl(), days * 24 * 3_600);
         }
+        until("the status has expired", async || rows(world, &["ls"]).await.is_empty()).await;
         is_served(&address, "/metrics", "tenure_cluster_names 0").await;
         assert!(get(&address, "/metrics").await?.contains("success_timestamp_seconds{name=\"report\"} 1"));
         forget_all(world).await
