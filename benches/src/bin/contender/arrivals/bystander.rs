@@ -13,7 +13,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 use super::has_lost;
-use crate::bench::{self, Bench};
+use crate::bench::Bench;
 use crate::clock::now;
 use crate::distribution::Distribution;
 
