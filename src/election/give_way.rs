@@ -29,31 +29,15 @@ pub(crate) struct TransferRequest {
     /// The tokens of the candidates that must let the successor pass.
     pub(crate) asked: Vec<i64>,
     pub(crate) stage: TransferStage,
-    /// It repeats another request for earlier releases. Nobody else has to read it.
-    #[serde(default, skip_serializing)]
-    pub(crate) repeats: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum TransferStage {
     /// Will you let it pass?
-    #[serde(alias = "asked")]
     Prepare,
     /// All have agreed: move to the back now.
-    #[serde(alias = "decided")]
     Commit,
-}
-
-impl TransferRequest {
-    /// The same for earlier releases. They know the words `asked` and `decided`, and ignore a request with others.
-    pub(crate) fn repeated(&self) -> Vec<u8> {
-        let stage = match self.stage {
-            TransferStage::Prepare => "asked",
-            TransferStage::Commit => "decided",
-        };
-        to_bytes(&serde_json::json!({ "to": self.to, "asked": self.asked, "stage": stage, "repeats": true }))
-    }
 }
 
 /// A candidate's agreement.
@@ -162,7 +146,7 @@ impl Candidacy {
             let found = requests.next().await?;
             let messages = messages::<TransferRequest>(&prefix, &found).into_iter();
             // That of a leader that is gone may still be there.
-            let asks = |(_, request): &(Revision, TransferRequest)| request.asked.contains(&token) && !request.repeats;
+            let asks = |(_, request): &(Revision, TransferRequest)| request.asked.contains(&token);
             let newest = messages.filter(asks).max_by_key(|(created, _)| *created);
             let Some((request, TransferRequest { to, stage, .. })) = newest else {
                 self.said = None;
@@ -228,17 +212,13 @@ mod tests {
             while self.etcd.revision() + 1 < revision {
                 self.client.put("other", "", None).await.unwrap();
             }
-            let request = TransferRequest {
-                to: "heir".into(),
-                asked: (0..100).collect(),
-                stage: TransferStage::Prepare,
-                repeats: false,
-            };
+            let request =
+                TransferRequest { to: "heir".into(), asked: (0..100).collect(), stage: TransferStage::Prepare };
             self.client.put("~session/transfer/e/0-0", to_bytes(&request), None).await.unwrap();
         }
 
         async fn ask_in_former_words(&mut self) {
-            let request = r#"{"to":"heir","asked":[1,2,3,4,5,6,7,8,9],"stage":"asked"}"#;
+            let request = r#"{"to":"heir","asked":[1,2,3,4,5,6,7,8,9],"stage":"asked","repeats":true}"#;
             self.client.put("~session/transfer/e/0-0", request, None).await.unwrap();
         }
 
@@ -267,12 +247,12 @@ mod tests {
         assert!(candidate.answer().await.is_some());
     }
 
-    /// Replicas of both releases share the election during an update.
+    /// Releases up to 0.1.3 write each request a second time, in other words.
     #[tokio::test(start_paused = true)]
-    async fn a_request_of_an_earlier_release_is_answered() {
+    async fn the_copy_of_a_request_stays_unread() {
         let mut candidate = Candidate::new().await;
         candidate.ask_in_former_words().await;
-        assert!(candidate.answer().await.is_some());
+        assert!(candidate.answer().await.is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -111,8 +111,8 @@ enum Gone {
 }
 
 impl Transfer<'_> {
-    /// Returns the successor when no candidate is left before it, and the requests to the others, if there were any.
-    async fn clear_the_way(&self) -> Result<(Waiter, Option<[OwnKey; 2]>)> {
+    /// Returns the successor when no candidate is left before it, and the request to the others, if there was one.
+    async fn clear_the_way(&self) -> Result<(Waiter, Option<OwnKey>)> {
         let (heir, between) = self.heir().await?;
         if let Some((other, _)) = between.iter().find(|(_, owner)| *owner == Owner::Other) {
             return Err(cannot_be_asked(other));
@@ -124,18 +124,14 @@ impl Transfer<'_> {
         let name = self.queue.name()?;
         let between: Vec<Waiter> = between.into_iter().map(|(waiter, _)| waiter).collect();
         let asked: Vec<Waiter> = between.iter().chain(self.preferred).cloned().collect();
-        let note = || OwnKey::message(core, self.term.held_lease(), name.beside(REQUESTS));
-        let notes = [note(), note()];
+        let note = OwnKey::message(core, self.term.held_lease(), name.beside(REQUESTS));
         let write = async |stage| {
             let asked = if stage == TransferStage::Prepare { &asked } else { &between };
             let asked = asked.iter().map(|waiter| waiter.token().0).collect();
-            let request = TransferRequest { to: self.to.into(), asked, stage, repeats: false };
-            let first = notes[0].write_soon(to_bytes(&request)).await?;
-            let repeated = notes[1].write_soon(request.repeated()).await?;
-            Ok::<_, Error>([first, repeated])
+            note.write_soon(to_bytes(&TransferRequest { to: self.to.into(), asked, stage })).await
         };
-        let requests = write(TransferStage::Prepare).await?;
-        self.hear(requests, &asked).await?;
+        let request = write(TransferStage::Prepare).await?;
+        self.hear(request, &asked).await?;
         // Nobody moves for one that is gone.
         self.heir_stands(&heir).await?;
         write(TransferStage::Commit).await?;
@@ -148,7 +144,7 @@ impl Transfer<'_> {
             }
         }
         self.heir_stands(&heir).await?;
-        Ok((heir, Some(notes)))
+        Ok((heir, Some(note)))
     }
 
     /// Returns the named candidate, and the candidates before it.
@@ -178,7 +174,7 @@ impl Transfer<'_> {
     }
 
     /// Waits until all candidates that were asked have agreed to one of the requests, or left.
-    async fn hear(&self, requests: [i64; 2], asked: &[Waiter]) -> Result<()> {
+    async fn hear(&self, request: i64, asked: &[Waiter]) -> Result<()> {
         let prefix = self.queue.name()?.beside(ANSWERS);
         let core = self.queue.session().core();
         let mut answers = ListWatch::over_prefix(core, prefix.clone());
@@ -193,8 +189,7 @@ impl Transfer<'_> {
                     }
                 };
                 let found = messages::<Consent>(&prefix, &answers);
-                let yes =
-                    |token| found.iter().any(|(_, answer)| answer.token == token && requests.contains(&answer.request));
+                let yes = |token| found.iter().any(|(_, answer)| answer.token == token && answer.request == request);
                 silent.retain(|waiter| !yes(waiter.token().0));
             }
             Ok(())

@@ -131,7 +131,7 @@ async fn the_named_candidate_leads_next_and_nobody_in_between() -> TestResult {
     .await
 }
 
-/// Earlier releases know other words for the two steps. Replicas of both releases share the election during an update.
+/// Replicas of both releases share the election during an update.
 #[tokio::test]
 async fn a_candidate_of_an_earlier_release_lets_the_successor_pass() -> TestResult {
     on_etcd(async |world| {
@@ -155,10 +155,10 @@ async fn a_candidate_of_an_earlier_release_lets_the_successor_pass() -> TestResu
             request.expect("it was just found")
         };
         let gives_way = async {
-            let request = asked_to("asked").await;
+            let request = asked_to("prepare").await;
             let answer = format!(r#"{{"request":{request},"token":{token}}}"#);
             world.client().put("~session/consent/e/0-0", answer, None).await?;
-            assert_eq!(asked_to("decided").await, request);
+            assert_eq!(asked_to("commit").await, request);
             drop(former);
             world.client().delete("~session/consent/e/0-0", None).await
         };
