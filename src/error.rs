@@ -8,14 +8,14 @@ mod text;
 
 use std::fmt;
 
-use tonic::Status;
+use tonic::{Code, Status};
 
 pub(crate) use self::call::CallError;
 pub(crate) use self::remark::with_remark;
 #[cfg(feature = "fake")]
 pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
-    Verdict, abandoned, code, is_abandoned, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token,
+    Verdict, abandoned, is_abandoned, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token,
     shows_wrong_setting, unsent, verdict,
 };
 pub(crate) use self::text::{NO_FULL_ETCD, NO_MEMBER, NO_PORT, explain, explain_tls_options, system_words};
@@ -205,7 +205,7 @@ impl From<etcd_client::Error> for Error {
             etcd_client::Error::InvalidUri(_) | etcd_client::Error::InvalidArgs(_) => {
                 return Self::InvalidOption { option: "endpoints", reason: error.to_string() };
             }
-            _ => code::UNKNOWN,
+            _ => Code::Unknown.into(),
         };
         let message = format!("{SOMEWHERE}{}", explain(&error));
         Self::Etcd { code, message, source: Box::new(explained::without_explanation(error)) }
@@ -282,20 +282,25 @@ impl Error {
     }
 
     /// A failure in words of ours, or in those of etcd where it has no code for them.
-    pub(crate) fn told(code: i32, message: &str) -> Self {
-        Self::Etcd { code, source: message.into(), message: format!("{SOMEWHERE}{}", printable(message)) }
+    pub(crate) fn told(code: Code, message: &str) -> Self {
+        Self::Etcd { code: code.into(), source: message.into(), message: format!("{SOMEWHERE}{}", printable(message)) }
     }
 
     /// etcd has cancelled the watch of `key` for this `reason`, a missing permission.
     pub(crate) fn denied_watch(reason: &str, key: &[u8]) -> Self {
         let key = String::from_utf8_lossy(key);
-        Self::told(code::PERMISSION_DENIED, &format!("{reason} (asked to watch {key:?})"))
+        Self::told(Code::PermissionDenied, &format!("{reason} (asked to watch {key:?})"))
     }
 
     /// Returns the error of etcd-client, if there is one. Decisions read this, never the text for people.
     fn cause(&self) -> Option<&etcd_client::Error> {
         let Self::Etcd { source, .. } = self else { return None };
         source.downcast_ref()
+    }
+
+    pub(crate) fn code(&self) -> Option<Code> {
+        let Self::Etcd { code, .. } = self else { return None };
+        Some(Code::from(*code))
     }
 
     fn status(&self) -> Option<&Status> {
@@ -312,7 +317,7 @@ impl Error {
     pub(crate) fn is_final(&self) -> bool {
         match self.cause() {
             Some(cause) => verdict(cause) == Verdict::Never,
-            None => matches!(self, Self::Etcd { code: code::PERMISSION_DENIED, .. }),
+            None => self.code() == Some(Code::PermissionDenied),
         }
     }
 
@@ -322,7 +327,8 @@ impl Error {
         match self.cause() {
             Some(cause) => status::may_pass(cause),
             None => {
-                matches!(self, Self::Unknown | Self::Etcd { code: code::UNAVAILABLE | code::RESOURCE_EXHAUSTED, .. })
+                matches!(self, Self::Unknown)
+                    || matches!(self.code(), Some(Code::Unavailable | Code::ResourceExhausted))
             }
         }
     }

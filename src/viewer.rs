@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::client::requests::Requests;
 use crate::clock::wall_time;
 use crate::election::{Leader, Observations};
-use crate::error::{Error, Result, code};
+use crate::error::{Error, Result};
 use crate::group::MemberInfo;
 use crate::name::{Name, check_namespace};
 use crate::once::{JobStatus, read_status};
@@ -15,6 +15,7 @@ use crate::queue::waiter::Waiter;
 use crate::telemetry::warn_of_repeated_namespace;
 use crate::transport::CALL_TIMEOUT;
 use etcd_client::Client;
+use tonic::Code;
 
 /// If a watch reports nothing for this long, the observer reads the present state to check the watch.
 const SILENCE: Duration = Duration::from_secs(10);
@@ -107,7 +108,7 @@ impl Viewer {
         let kvs = queries::list(&self.requests, &name, Read::Values).await?;
         match queries::candidates(&self.requests, &name, &kvs).await {
             Ok(candidates) => Ok(candidates.into_iter().map(|(candidate, _)| candidate).collect()),
-            Err(Error::Etcd { code: code::PERMISSION_DENIED, .. }) => {
+            Err(error) if error.code() == Some(Code::PermissionDenied) => {
                 Ok(kvs.iter().map(|kv| Waiter::of(kv, &[])).collect())
             }
             Err(error) => Err(error),

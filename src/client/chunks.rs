@@ -1,9 +1,10 @@
 //! Reads many keys with few requests, however short etcd's transactions have to be (`--max-txn-ops`).
 
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
+use tonic::Code;
 
 use super::requests::Requests;
-use crate::error::{Error, Result, code};
+use crate::error::{Error, Result};
 
 /// How many keys the first request reads. By default, etcd allows 128 operations.
 const CHUNK: usize = 100;
@@ -42,7 +43,7 @@ impl Requests {
             }
         }
         if found.len() != keys.len() {
-            return Err(Error::told(code::UNKNOWN, "the reply to a transaction is incomplete"));
+            return Err(Error::told(Code::Unknown, "the reply to a transaction is incomplete"));
         }
         Ok(found)
     }

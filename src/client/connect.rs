@@ -7,13 +7,14 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
+use tonic::Code;
 
 use super::endpoints::Endpoints;
 use super::first_options;
 use super::patience::Patience;
 use super::requests::{Connected, SLOW_LOGIN};
 use crate::backoff;
-use crate::error::{Error, Result, Verdict, code, verdict};
+use crate::error::{Error, Result, Verdict, verdict};
 use crate::transport::warnings::Opening;
 use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, address, invalid};
 use etcd_client::{self, Client, ConnectOptions};
@@ -188,7 +189,7 @@ pub(crate) async fn log_in(
 
 /// Waits for the addresses of the endpoints. The search for a member reports a name that has none.
 async fn look_up(transport: &Transport, names: &str, patience: Patience) -> Result<()> {
-    let failed = |reason: &str| Error::told(code::UNAVAILABLE, reason).at(names);
+    let failed = |reason: &str| Error::told(Code::Unavailable, reason).at(names);
     let opening = Opening::begin(names, patience.limit);
     opening.failed(&failed("the DNS look-up takes long"));
     // In whole seconds, since the error names the limit.
@@ -198,5 +199,5 @@ async fn look_up(transport: &Transport, names: &str, patience: Patience) -> Resu
 }
 
 pub(crate) fn no_answer(limit: Duration) -> Error {
-    Error::told(code::UNAVAILABLE, &format!("no answer within {limit:?}"))
+    Error::told(Code::Unavailable, &format!("no answer within {limit:?}"))
 }

@@ -5,10 +5,11 @@ use std::io;
 
 use etcd_client::ConnectOptions;
 use tokio::time::sleep;
+use tonic::Code;
 
 use super::patience::Patience;
 use crate::backoff;
-use crate::error::{Error, Result, code, system_words};
+use crate::error::{Error, Result, system_words};
 use crate::transport::warnings::Opening;
 use crate::transport::{TooLong, Transport, invalid};
 
@@ -22,7 +23,7 @@ pub(super) async fn read(
     patience: Patience,
 ) -> Result<ConnectOptions> {
     let unread =
-        |why: &str| Error::told(code::UNAVAILABLE, &format!("cannot read the connect options: {why}")).at(names);
+        |why: &str| Error::told(Code::Unavailable, &format!("cannot read the connect options: {why}")).at(names);
     let begun = patience.next_step();
     let mut delays = backoff::delays();
     let opening = Opening::begin(names, patience.limit);

@@ -8,22 +8,7 @@
 use std::error::Error as StdError;
 use std::{fmt, io, iter};
 
-use tonic::Status;
-
-/// The gRPC status codes that decide something here.
-pub(crate) mod code {
-    pub(crate) const UNKNOWN: i32 = 2;
-    pub(crate) const INVALID_ARGUMENT: i32 = 3;
-    pub(crate) const NOT_FOUND: i32 = 5;
-    pub(crate) const PERMISSION_DENIED: i32 = 7;
-    pub(crate) const RESOURCE_EXHAUSTED: i32 = 8;
-    pub(crate) const FAILED_PRECONDITION: i32 = 9;
-    pub(crate) const OUT_OF_RANGE: i32 = 11;
-    pub(crate) const UNIMPLEMENTED: i32 = 12;
-    pub(crate) const UNAVAILABLE: i32 = 14;
-    pub(crate) const DATA_LOSS: i32 = 15;
-    pub(crate) const UNAUTHENTICATED: i32 = 16;
-}
+use tonic::{Code, Status};
 
 /// What a failed call means for the next one. Whoever forgets the request, or retries a write that does harm twice, also
 /// asks [`is_without_effect`].
@@ -88,7 +73,7 @@ const REFUSALS: &[(&str, Verdict)] = &[
 pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
     match error {
         etcd_client::Error::GRpcStatus(status) => {
-            match refusal(status.message()).unwrap_or_else(|| guess(status.code().into(), status.message())) {
+            match refusal(status.message()).unwrap_or_else(|| guess(status.code(), status.message())) {
                 Unknown if was_not_sent(status) => Again,
                 verdict => verdict,
             }
@@ -159,17 +144,17 @@ fn refusal(message: &str) -> Option<Verdict> {
 }
 
 /// Says whether another try can help after a status that may be anybody's. It never says [`Again`], which needs proof.
-fn guess(code: i32, message: &str) -> Verdict {
+fn guess(code: Code, message: &str) -> Verdict {
     match code {
-        code::INVALID_ARGUMENT
-        | code::NOT_FOUND
-        | code::PERMISSION_DENIED
-        | code::FAILED_PRECONDITION
-        | code::UNIMPLEMENTED
-        | code::DATA_LOSS => Never,
-        code::RESOURCE_EXHAUSTED if message.contains("message larger than max") => Never,
-        code::OUT_OF_RANGE if message.contains("message length too large") => Never,
-        code::UNAUTHENTICATED => Reauthenticate,
+        Code::InvalidArgument
+        | Code::NotFound
+        | Code::PermissionDenied
+        | Code::FailedPrecondition
+        | Code::Unimplemented
+        | Code::DataLoss => Never,
+        Code::ResourceExhausted if message.contains("message larger than max") => Never,
+        Code::OutOfRange if message.contains("message length too large") => Never,
+        Code::Unauthenticated => Reauthenticate,
         _ => Unknown,
     }
 }
@@ -257,8 +242,6 @@ pub(crate) fn is_compacted(error: &etcd_client::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tonic::Code;
-
     use super::*;
 
     /// Statuses as they were seen, or as the sources of etcd, grpc-go and tonic have them. The last column says whether

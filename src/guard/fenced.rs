@@ -1,11 +1,12 @@
 //! Transactions that etcd applies only while one or several locks are held.
 
 use super::Guard;
-use crate::error::{Error, Result, code};
+use crate::error::{Error, Result};
 use crate::name::Name;
 use crate::printable::printable;
 use etcd_client::proto::{PbTxnOpRequest, PbTxnRequest};
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use tonic::Code;
 
 /// Asks etcd whether all these locks are held. If this takes several requests, all were held at the first one: a key
 /// with the same create revision has existed all the time.
@@ -89,7 +90,7 @@ async fn answer(guards: &[Guard], reply: TxnResponse) -> Result<TxnResponse> {
     }
     match responses.pop() {
         Some(TxnOpResponse::Txn(reply)) => Ok(reply),
-        _ => Err(Error::told(code::UNKNOWN, "the reply to a transaction is incomplete")),
+        _ => Err(Error::told(Code::Unknown, "the reply to a transaction is incomplete")),
     }
 }
 

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+use tonic::Code;
 
 use crate::clock::Deadline;
 use crate::engine::messages::{Limits, WaitMode};
 use crate::engine::rule::Rule;
-use crate::error::{Error, Loss, Result, code};
+use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, any_ended, while_held};
 use crate::guard::{Guard, Lost, fenced};
 use crate::lock::mutex::Mutex;
@@ -158,7 +159,7 @@ impl Session {
             Err(_) if has_met_others => Ok(None),
             Err(_) => {
                 let said = format!("the time limit has passed after {} of {} locks", guards.len(), mutexes.len());
-                Err(Error::told(code::UNAVAILABLE, &said))
+                Err(Error::told(Code::Unavailable, &said))
             }
         }
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tonic::Code;
 
 use super::unanswered::Complaint;
-use crate::error::{Error, code};
+use crate::error::Error;
 use crate::sync::lock;
 
 /// The command prints the events with this target, and users filter by it. Every event of this file needs it.
@@ -129,5 +130,5 @@ pub(super) fn way_is_back() {
 }
 
 fn at(endpoints: &str, reason: &str) -> String {
-    Error::told(code::UNAVAILABLE, reason).at(endpoints).to_string()
+    Error::told(Code::Unavailable, reason).at(endpoints).to_string()
 }

@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
+use tonic::Code;
 
 use super::view::{PlaceView, Progress, Status};
 use crate::engine::messages::{Cause, End, Wish};
-use crate::error::{Error, Result, code};
+use crate::error::{Error, Result};
 use crate::name::{Key, Revision};
 use crate::owner::lease_beside_value;
 use crate::session::handle::Session;
@@ -124,7 +125,7 @@ impl Claim {
             match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
                 (Err(_), None) if next == until => {
-                    return Err(Error::told(code::UNAVAILABLE, "the session could not get a lease in time"));
+                    return Err(Error::told(Code::Unavailable, "the session could not get a lease in time"));
                 }
                 (Err(_), Some(place)) if next == until => {
                     return Err(place.status().error.take().map_or(Error::Unknown, |error| *error));

@@ -5,11 +5,12 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+use tonic::Code;
 
 use super::{Scope, Watcher};
 use crate::backoff::{self, Delays};
 use crate::engine::messages::Notice;
-use crate::error::{Error, Result, code};
+use crate::error::{Error, Result};
 use crate::name::{Key, Revision};
 use crate::session::Core;
 use crate::sync::lock;
@@ -68,7 +69,7 @@ impl ListWatch {
                     self.delays.reset();
                     return Ok(reply.take_kvs());
                 }
-                Err(error @ Error::Etcd { code: code::PERMISSION_DENIED, .. }) => return Err(error),
+                Err(error) if error.code() == Some(Code::PermissionDenied) => return Err(error),
                 Err(error) => tracing::debug!(%error, "could not list the keys"),
             }
             self.core.acquire_retry(&mut self.delays).await;
