@@ -43,7 +43,7 @@ fn built() -> PathBuf {
 fn all() -> BTreeSet<String> {
     let files = fs::read_dir(Path::new(ROOT).join("examples")).expect("the examples are there");
     let names = files.map(|file| file.expect("it can be read").path().file_stem().expect("a name").to_owned());
-    names.map(|name| name.into_string().expect("text")).filter(|name| name != "common").collect()
+    names.map(|name| name.into_string().expect("text")).filter(|name| name != "common" && name != "demo").collect()
 }
 
 fn command(example: &str) -> Command {
