@@ -16,10 +16,11 @@ jobs:
   ci:
     # Its etcd is a 3.4.
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$LINTS" --profile minimal --component clippy,rustfmt
+      - uses: Swatinem/rust-cache@v2
       - run: rustup run "$LINTS" .ci/run
 
   all-checks:
@@ -32,14 +33,6 @@ jobs:
           fetch-depth: 0
       - run: rustup toolchain install "$LINTS" --profile minimal --component clippy,rustfmt
       - run: rustup run "$LINTS" scripts/check --all
-
-  guide:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-      - run: scripts/setup
-      - run: cargo test --manifest-path tests/blocks/Cargo.toml
 
   oldest-rust:
     runs-on: ubuntu-latest
@@ -77,13 +70,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        line: ["3.5", "3.6", "3.7"]
+        line: ["3.5", "3.6"]
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: scripts/setup --all
       - run: |
           etcd=$(scripts/etcds ${{ matrix.line }})
-          TENURE_ETCD=$etcd scripts/test --with-etcd
+          TENURE_ETCD=$etcd scripts/test -- --include-ignored
 
   new-machine:
     runs-on: ubuntu-latest

@@ -98,8 +98,14 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     // As with any other test, names on the command line choose.
-    let mut names = arguments.iter().filter(|argument| !argument.starts_with('-')).peekable();
-    if names.peek().is_some() && !names.any(|name| "chaos".contains(name.as_str())) {
+    let skipped: Vec<_> = arguments.windows(2).filter(|pair| pair[0] == "--skip").map(|pair| &pair[1]).collect();
+    let names: Vec<_> = arguments.iter().filter(|word| !word.starts_with('-') && !skipped.contains(word)).collect();
+    let is_among = |names: &[&String]| names.iter().any(|name| "chaos".contains(name.as_str()));
+    if is_among(&skipped) || !names.is_empty() && !is_among(&names) {
+        return ExitCode::SUCCESS;
+    }
+    if !arguments.iter().any(|argument| argument == "--ignored" || argument == "--include-ignored") {
+        println!("test chaos ... ignored, long, and measures time");
         return ExitCode::SUCCESS;
     }
     let outcome = direct();

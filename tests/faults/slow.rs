@@ -36,6 +36,7 @@ async fn lives(session: &Session, time: Duration) -> TestResult<u32> {
 }
 
 #[tokio::test]
+#[ignore = "long, and measures time"]
 async fn answers_that_take_up_to_half_of_the_ttl_lose_no_lease() -> TestResult {
     on_etcd(async |world: &World| {
         let ttl = Duration::from_secs(3);
@@ -87,6 +88,7 @@ async fn a_session_renews_within_half_a_second_after_an_outage() -> TestResult {
 
 /// With the default TTL. The outage begins in another moment between two renewals for each leader.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long, and measures time"]
 async fn four_seconds_without_etcd_end_nothing() -> TestResult {
     on_etcd(async |world: &World| {
         let (shutdown, starts) = (CancellationToken::new(), Arc::new(AtomicUsize::new(0)));
@@ -135,6 +137,7 @@ async fn four_seconds_without_etcd_end_nothing() -> TestResult {
 
 /// With a short TTL, there is little time to find another member.
 #[tokio::test]
+#[ignore = "long, and measures time"]
 async fn a_frozen_member_costs_no_short_lease() -> TestResult {
     on(Etcd::cluster(3), async |world: &World| {
         let session = SessionBuilder::connect(world.etcd.endpoints()).ttl(Duration::from_secs(3)).open().await?;
@@ -152,6 +155,7 @@ async fn a_frozen_member_costs_no_short_lease() -> TestResult {
 
 /// It answers a renewal when it renews the lease itself: after a third of the TTL and half a second.
 #[tokio::test]
+#[ignore = "long, and measures time"]
 async fn a_lease_behind_etcds_proxy_lives() -> TestResult {
     on_etcd(async |world: &World| {
         let proxy = GrpcProxy::start(&world.etcd.endpoints(), world.etcd.dir()).await?;

@@ -28,6 +28,7 @@ async fn in_reads(etcd: &FakeEtcd, time: Duration) -> Result<f64> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "measures time"]
 async fn thousands_of_renewals_take_little() -> Result<()> {
     let _machine = crate::whole_machine().await;
     let etcd = FakeEtcd::new();
@@ -44,6 +45,7 @@ async fn thousands_of_renewals_take_little() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "measures time"]
 async fn a_thousand_turns_take_little() -> Result<()> {
     let _machine = crate::whole_machine().await;
     let etcd = FakeEtcd::new();

@@ -227,6 +227,7 @@ async fn table(waiters: &[Waiter]) -> TestResult<BTreeMap<Waiter, Vec<String>>> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures time"]
 async fn a_waiter_takes_over_keeps_and_releases_whatever_fails_on_its_member() -> TestResult {
     let _machine = whole_machine().await;
     let waiters = [Waiter::Lock, Waiter::Run, Waiter::LockWithOneBalancedAddress, Waiter::LockWithAdvertisedMembers];

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 /// Services start beside a member that hangs, too.
 #[tokio::test]
+#[ignore = "measures time"]
 async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
     let _machine = crate::half_of_the_machine().await;
     on(Etcd::cluster(3), async |world: &World| {
@@ -34,6 +35,7 @@ async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
 /// A member that hangs does not use up the time of a call that has a limit: others are asked. Every third session has chosen
 /// this one. Each is asked more than it sends at once.
 #[tokio::test]
+#[ignore = "measures time"]
 async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> TestResult {
     let _machine = crate::half_of_the_machine().await;
     on(Etcd::cluster(3), async |world: &World| {
@@ -61,6 +63,7 @@ async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> Test
 
 /// To log in is the first thing that a session asks of etcd. A third of them ask the frozen member first.
 #[tokio::test]
+#[ignore = "measures time"]
 async fn sessions_log_in_with_one_of_three_members_frozen() -> TestResult {
     let _machine = crate::half_of_the_machine().await;
     on(Etcd::cluster(3), async |world: &World| {
@@ -86,6 +89,7 @@ async fn sessions_log_in_with_one_of_three_members_frozen() -> TestResult {
 
 /// A session sends many tries bit by bit. They are answered, although no request over one connection ever ends.
 #[tokio::test]
+#[ignore = "measures time"]
 async fn a_crowd_of_tries_is_answered_where_one_of_two_connections_hangs() -> TestResult {
     let _machine = crate::half_of_the_machine().await;
     on_etcd(async |world: &World| {

@@ -7,6 +7,7 @@ use crate::replicas::{Replica, on_work};
 
 /// A thousand partitions on ten replicas, and what that costs etcd.
 #[tokio::test]
+#[ignore = "measures time"]
 async fn a_large_fleet_settles_soon_and_a_newcomer_gets_its_share() -> TestResult {
     let _machine = crate::whole_machine().await;
     on_work(async |world, work| {

@@ -7,6 +7,7 @@ use crate::common::{TestResult, World, on_etcd, soon, until};
 /// A watch from a past revision is served by a loop of etcd's that runs every 100 ms. Whoever waits must not pay for
 /// that, not even having queued a moment before the release.
 #[tokio::test]
+#[ignore = "measures time"]
 async fn the_median_hand_off_takes_less_than_ten_milliseconds() -> TestResult {
     let _machine = crate::whole_machine().await;
     on_etcd(async |world: &World| {

@@ -1,4 +1,4 @@
-//! Tests that measure time, or need the processors. Nothing runs beside a file of this folder.
+//! Tests that measure time, or need the processors. They run only with `--include-ignored`.
 
 #[path = "../common/mod.rs"]
 mod common;
