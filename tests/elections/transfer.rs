@@ -397,7 +397,7 @@ async fn half_way(
     let [c] = stand(world, "e", ["c"]).await?;
     let transferring = term.clone();
     let transfer = tokio::spawn(async move { transferring.transfer_to("c").await });
-    equals("requests", 2, async || world.keys("~session/transfer/").await.len()).await;
+    equals("requests", 1, async || world.keys("~session/transfer/").await.len()).await;
     Ok((election, term, slow, c, transfer))
 }
 

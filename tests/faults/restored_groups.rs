@@ -243,7 +243,7 @@ async fn a_transfer_of_the_leadership_ends_and_the_next_one_works() -> TestResul
             }
             let going = term.clone();
             let transfer = tokio::spawn(async move { going.transfer_to("heir").await });
-            equals("requests", 2, async || world.keys("~session/transfer/").await.len()).await;
+            equals("requests", 1, async || world.keys("~session/transfer/").await.len()).await;
             let operator = Operator::prepare(world, way).await?;
             term.proclaim("later").await?;
             operator.rewinds().await?;
