@@ -12,7 +12,7 @@ pub(crate) struct Delays {
 }
 
 /// A stream that has lasted this long was a success, however it ends. Proxies cut streams that are idle.
-pub(crate) const LASTING: Duration = Duration::from_millis(200);
+pub(crate) const LASTING_STREAM_THRESHOLD: Duration = Duration::from_millis(200);
 
 /// Returns delays that double up to 1 s.
 pub(crate) fn delays() -> Delays {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::{Sleep, sleep};
 
 /// How often the clock is checked, because timers stop while the machine sleeps.
-const TICK: Duration = Duration::from_millis(250);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An instant of the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,8 +110,8 @@ pub(crate) fn nap(duration: Duration) -> Sleep {
         return sleep(duration);
     }
     // All naps end at the same ticks. So a task with several of them wakes once.
-    let since_tick = Duration::from_nanos(Moment::now().as_nanos() % TICK.as_nanos() as u64);
-    sleep(duration.min(TICK - since_tick))
+    let since_tick = Duration::from_nanos(Moment::now().as_nanos() % CLOCK_CHECK_INTERVAL.as_nanos() as u64);
+    sleep(duration.min(CLOCK_CHECK_INTERVAL - since_tick))
 }
 
 /// The time of the runtime in whose context this is called, if its clock is paused or has been. Such a clock does not

@@ -37,7 +37,7 @@ use crate::session::Session;
 const UNRECORDED: &str = "etcd has not confirmed the record of a slot: another replica may run it again";
 
 /// How long a slot and the status are remembered by default.
-const KEEP: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const DEFAULT_KEEP: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// A job that one replica runs for each slot: cron for services with several replicas.
 ///
@@ -258,7 +258,9 @@ impl Once {
             let guard = self.mutex.lock().await?;
             match guard.run(until_answered(guard.session().core(), || records.has_run(slot))).await {
                 Ok(Ok(true)) => return Ok(None),
-                Ok(Ok(false)) => return self.open(guard, slot, self.keep.unwrap_or(KEEP), None).await.map(Some),
+                Ok(Ok(false)) => {
+                    return self.open(guard, slot, self.keep.unwrap_or(DEFAULT_KEEP), None).await.map(Some);
+                }
                 Ok(Err(error)) => return Err(error),
                 Err(loss) => tracing::debug!(slot, %loss, "the lock of a job was lost before it began"),
             }
@@ -283,7 +285,7 @@ impl Once {
             core,
             name: self.mutex.queue.name()?,
             clock: self.clock,
-            keep_status: self.keep.unwrap_or(KEEP),
+            keep_status: self.keep.unwrap_or(DEFAULT_KEEP),
             keep_success: self.keep_success,
         })
     }

@@ -18,7 +18,7 @@ use etcd_client::Client;
 use tonic::Code;
 
 /// If a watch reports nothing for this long, the observer reads the present state to check the watch.
-const SILENCE: Duration = Duration::from_secs(10);
+const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Reads who holds, waits and leads, without a session.
 ///
@@ -91,7 +91,7 @@ impl Viewer {
     ///
     /// Cancel safe. Dropping the stream ends the watch.
     pub async fn observe(&self, name: impl AsRef<str>) -> Result<Observations> {
-        Ok(Observations::without_session(self.requests.clone(), SILENCE, self.name(name)?.into()))
+        Ok(Observations::without_session(self.requests.clone(), SILENT_WATCH_THRESHOLD, self.name(name)?.into()))
     }
 
     /// Returns the candidates of the election `name`: first the leader, then the others in their order.

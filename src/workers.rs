@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use crate::sync::lock;
 
 /// For so long at most, a blocked worker stops the timers and sockets of the others.
-const NUDGE: Duration = Duration::from_millis(100);
+const NUDGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The name of the thread. Linux shows 15 characters of it.
 const THREAD: &str = "tenure-nudger";
@@ -61,7 +61,7 @@ impl Nudger {
 
 fn nudge_all() {
     loop {
-        thread::sleep(NUDGE);
+        thread::sleep(NUDGE_INTERVAL);
         let mut nudgers = lock(&NUDGERS);
         nudgers.retain(|nudger| nudger.strong_count() > 0);
         if nudgers.is_empty() {

@@ -40,7 +40,7 @@ use crate::transport::Caller;
 
 /// A call that takes longer is late. It is also the period while nothing shows that etcd is slow: all hedges may have
 /// gone to a member that hangs, before the connection to it counted as silent.
-const PROMPT: Duration = Duration::from_millis(500);
+const LATE_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -64,7 +64,7 @@ struct Balance {
 impl Balance {
     fn full() -> Self {
         let now = Instant::now();
-        Self { tokens: RetryTokens::FULL, period: PROMPT, begun: now, filled: now }
+        Self { tokens: RetryTokens::FULL, period: LATE_CALL_THRESHOLD, begun: now, filled: now }
     }
 
     /// Refills the tokens for the periods that have passed.
@@ -88,7 +88,7 @@ impl Budget {
 
     /// Accounts for the end of a call.
     pub(super) fn count<T>(&self, sent: Instant, outcome: &Result<T, CallError>) {
-        let is_prompt = sent.elapsed() <= PROMPT;
+        let is_prompt = sent.elapsed() <= LATE_CALL_THRESHOLD;
         let shows_no_load = match outcome {
             Ok(_) => is_prompt,
             // etcd has not worked on a request that has never left or was lost, or that it has refused for lack of a leader.
@@ -176,11 +176,11 @@ mod tests {
     async fn the_end_of_a_call_decides_how_many_hedges_and_retries_follow() {
         // The hedges and retries after it: if the budget was empty, and if it was full.
         for (outcome, takes, after_empty, after_full) in [
-            (Ok(()), PROMPT, (10, 12), (10, 12)),
-            (failure(Status::unknown("connection reset")), PROMPT, (10, 12), (10, 12)),
+            (Ok(()), LATE_CALL_THRESHOLD, (10, 12), (10, 12)),
+            (failure(Status::unknown("connection reset")), LATE_CALL_THRESHOLD, (10, 12), (10, 12)),
             (failure(Status::unavailable("etcdserver: no leader")), LATE, (10, 12), (10, 12)),
             (Ok(()), LATE, (0, 12), (0, 12)),
-            (failure(Status::resource_exhausted("etcdserver: too many requests")), PROMPT, (0, 0), (0, 2)),
+            (failure(Status::resource_exhausted("etcdserver: too many requests")), LATE_CALL_THRESHOLD, (0, 0), (0, 2)),
             (Err(CallError::TimedOut), LATE, (0, 0), (0, 2)),
         ] {
             let budget = Budget::new(PERIOD);
@@ -197,7 +197,7 @@ mod tests {
     async fn a_late_call_costs_nothing_if_another_was_answered_meanwhile() {
         let budget = Budget::new(PERIOD);
         for late in [Ok(()), Err(CallError::TimedOut)] {
-            tokio::join!(call(&budget, PERIOD, &late), call(&budget, PROMPT, &Ok(())));
+            tokio::join!(call(&budget, PERIOD, &late), call(&budget, LATE_CALL_THRESHOLD, &Ok(())));
             assert_eq!(spend(&budget, RetryKind::Hedge), 10);
         }
     }
@@ -231,7 +231,7 @@ mod tests {
         spend(&budget, RetryKind::Hedge);
         let begun = Instant::now();
         budget.acquire(RetryKind::Hedge).await;
-        assert_eq!(begun.elapsed(), PROMPT);
+        assert_eq!(begun.elapsed(), LATE_CALL_THRESHOLD);
     }
 
     #[tokio::test(start_paused = true)]

@@ -12,7 +12,7 @@ use crate::backoff::Delays;
 use crate::error::{is_denial, is_stale_token};
 
 /// How long a new token is certainly valid.
-const FRESH: Duration = Duration::from_secs(1);
+const LEAST_TOKEN_LIFETIME: Duration = Duration::from_secs(1);
 
 /// What is known of the token of a watch stream.
 #[derive(Clone, Copy, Default)]
@@ -39,7 +39,7 @@ impl WatchToken {
         // If etcd refuses the login for good, no token is better than this one.
         let is_best = requests.log_in().await.unwrap_or(true);
         if is_best {
-            self.fresh_until = Some(Instant::now() + FRESH);
+            self.fresh_until = Some(Instant::now() + LEAST_TOKEN_LIFETIME);
         } else {
             requests.outage.back_off(delays).await;
         }

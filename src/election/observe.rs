@@ -172,7 +172,8 @@ impl Observer {
                 Err(why) => why,
             };
             // A compaction or a rewind shows that etcd answers again, so the back-off starts anew.
-            if opened.elapsed() > backoff::LASTING || matches!(why, Break::Compacted | Break::Rewound) {
+            if opened.elapsed() > backoff::LASTING_STREAM_THRESHOLD || matches!(why, Break::Compacted | Break::Rewound)
+            {
                 delays.reset();
             }
             let why = match why {

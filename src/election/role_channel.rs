@@ -80,7 +80,7 @@ impl Election {
 }
 
 /// How often a replica asks at least whether it may see the candidates again. Each time, it may need a new token.
-const DENIED: Duration = Duration::from_secs(30);
+const DENIAL_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps a role up to date.
 struct Follower {
@@ -94,7 +94,7 @@ impl Follower {
     async fn follow(mut self, name: Arc<Name>) {
         let mut observations = None;
         let causes = LoggedCauses::default();
-        let mut delays = backoff::delays_up_to(DENIED);
+        let mut delays = backoff::delays_up_to(DENIAL_RETRY_INTERVAL);
         let mut not_before = Instant::now();
         let mut term = self.shared.term.subscribe();
         // What etcd has said last.

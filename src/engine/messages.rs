@@ -14,7 +14,7 @@ pub(crate) type RequestId = u64;
 
 /// The interval in which the owner calls [`Engine::tick`](super::Engine::tick). The engine has no clock, and counts
 /// ticks instead.
-pub(crate) const TICK: Duration = Duration::from_millis(50);
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The limit of a list that has none.
 pub(crate) const ALL: usize = usize::MAX;

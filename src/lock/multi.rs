@@ -19,7 +19,7 @@ use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, any_ended, while_held};
 use crate::guard::{Guard, Lost, fenced};
 use crate::lock::mutex::Mutex;
-use crate::lock::queue_handle::ANSWER;
+use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
 use crate::session::Session;
 use crate::session::driver::claim::{Claim, Together};
 use etcd_client::{Compare, Txn, TxnResponse};
@@ -148,7 +148,7 @@ impl Session {
         let mutexes = self.mutexes(names)?;
         let wait = Instant::now().checked_add(limit).map_or(WaitForAll::Patiently, WaitForAll::Until);
         // The limit of the lock that it waits for comes first, and knows more.
-        let most = limit.max(ANSWER).saturating_add(Duration::from_millis(20));
+        let most = limit.max(LEAST_ANSWER_TIMEOUT).saturating_add(Duration::from_millis(20));
         let mut gathered = Gathered::default();
         let completed = timeout(most, gathered.complete(&mutexes, wait)).await;
         let Gathered { guards, has_met_others } = gathered;
@@ -261,7 +261,8 @@ impl WaitForAll {
         let session = mutexes[0].queue.session();
         let wish = |mutex: &Mutex| mutex.queue.wish(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), WaitMode::Try);
         let wishes = mutexes.iter().map(wish).collect::<Result<Vec<_>>>()?;
-        Claim::try_together(session, &wishes, self.time_left().max(ANSWER).min(session.core().call_limit)).await
+        Claim::try_together(session, &wishes, self.time_left().max(LEAST_ANSWER_TIMEOUT).min(session.core().call_limit))
+            .await
     }
 }
 

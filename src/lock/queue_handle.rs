@@ -27,7 +27,7 @@ use crate::sync::lock;
 use crate::telemetry::warn_of_repeated_namespace;
 
 /// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
-pub(crate) const ANSWER: Duration = Duration::from_secs(1);
+pub(crate) const LEAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a candidate of an election waits: it may exchange its place for one at the back, to let a leader's successor pass.
 /// `election::give_way::Candidacy` implements it, in a layer above this one. The waiters of locks have none.
@@ -116,7 +116,7 @@ impl QueueHandle {
     ) -> Result<Option<G>> {
         let begun = Instant::now();
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
-        claim.reach_within(Progress::Behind, limit.max(ANSWER)).await?;
+        claim.reach_within(Progress::Behind, limit.max(LEAST_ANSWER_TIMEOUT)).await?;
         let held =
             timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_campaign())).await;
         held.map_or_else(|_| Ok(self.not_free()), |held| held.map(|()| Some(self.grant(*claim))))
@@ -149,7 +149,7 @@ impl QueueHandle {
             biased;
             answer = asking => answer,
             () = self.session.core().closing() => Err(Error::Closed),
-            () = sleep(limit.max(ANSWER)) => Err(last_error),
+            () = sleep(limit.max(LEAST_ANSWER_TIMEOUT)) => Err(last_error),
         }
     }
 

@@ -17,7 +17,7 @@ use super::date::Date;
 use super::records::{JobRecords, status_key, stored_status};
 use super::status::{JobStatus, JobTry, Lapse};
 use crate::error::{Error, Result};
-use crate::lock::queue_handle::ANSWER;
+use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
 use crate::owner::lease_of;
 use crate::session::lease::random_id;
 use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
@@ -40,7 +40,7 @@ impl<F: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static> StatusCh
 impl JobRecords {
     /// Begins to change the status, as far as etcd allows. The future waits a second at most, and may be dropped.
     pub(super) fn publish(&self, change: impl StatusChange) -> BoxFuture<'static, ()> {
-        timeout(ANSWER, self.change_status(change)).map(drop).boxed()
+        timeout(LEAST_ANSWER_TIMEOUT, self.change_status(change)).map(drop).boxed()
     }
 
     /// Begins to change the status. The future tells whether that has failed.

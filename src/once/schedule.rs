@@ -23,13 +23,13 @@ use super::times::{Times, Window, between};
 use crate::clock::nap;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
-use crate::lock::queue_handle::ANSWER;
+use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
 
 /// How long a slot is remembered by default once the next one is due: by so much a replica's clock may be behind.
-const KEEP: Duration = Duration::from_secs(60 * 60);
+const DEFAULT_KEEP: Duration = Duration::from_secs(60 * 60);
 
 /// How long after the next slot is due a slot may still begin, if its requests to etcd take that long.
-const LATE: Duration = Duration::from_secs(60);
+const LATE_START_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long after its time a slot is reported as missed. So a short period gives one warning in this time at most.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -213,7 +213,7 @@ impl<'a> Schedule<'a> {
     }
 
     async fn claim_next(&mut self) -> Result<Option<(SystemTime, Slot)>> {
-        let keep = self.job.keep.unwrap_or(KEEP).max(ANSWER);
+        let keep = self.job.keep.unwrap_or(DEFAULT_KEEP).max(LEAST_ANSWER_TIMEOUT);
         while let Some(window) = self.wait_until_due().await? {
             // This saves the wait for the lock. Without an answer, the lock waits for etcd.
             if matches!(claim::has_run(&self.job, window).await, Ok(true)) {
@@ -223,7 +223,7 @@ impl<'a> Schedule<'a> {
             let Some((guard, window)) = self.lock(window).await? else { break };
             let claimed = tokio::select! {
                 biased;
-                () = over(self.job.clock, window, keep.min(LATE)) => {
+                () = over(self.job.clock, window, keep.min(LATE_START_LIMIT)) => {
                     claim::leave(&self.job, window).await?;
                     continue;
                 }

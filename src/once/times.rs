@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::error::{Error, Result};
 
 /// For how long the last of a list of times is made up for.
-const LAST: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const LAST_SLOT_WINDOW: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The shortest period: timers are no finer.
 const MIN_PERIOD: Duration = Duration::from_millis(1);
@@ -31,7 +31,7 @@ impl Window {
     }
 
     pub(super) fn length(self) -> Duration {
-        self.next.map_or(LAST, |next| between(self.due, next))
+        self.next.map_or(LAST_SLOT_WINDOW, |next| between(self.due, next))
     }
 
     /// Returns how much of its length is left at `now`.
@@ -140,7 +140,7 @@ mod tests {
         };
         assert_eq!(window(second(0)), Some(Window { due: second(10), next: Some(second(20)) }));
         assert_eq!(window(second(39)), Some(Window { due: second(30), next: Some(second(40)) }));
-        assert_eq!(window(second(39) + LAST), Some(Window { due: second(40), next: None }));
-        assert_eq!(window(second(40) + LAST), None);
+        assert_eq!(window(second(39) + LAST_SLOT_WINDOW), Some(Window { due: second(40), next: None }));
+        assert_eq!(window(second(40) + LAST_SLOT_WINDOW), None);
     }
 }

@@ -12,7 +12,7 @@ use crate::clock::Moment;
 use crate::telemetry::hex;
 
 /// If the work of a `run` takes longer than this to be dropped, a warning is logged.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SLOW_DROP_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Returns at the latest when
 /// the lease has expired by itself.
@@ -20,7 +20,7 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
     core.phase.send_replace(Phase::Closing { last: lease.id });
     let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
     core.runs.close();
-    if timeout(remaining().min(PATIENCE), core.runs.wait()).await.is_err() {
+    if timeout(remaining().min(SLOW_DROP_THRESHOLD), core.runs.wait()).await.is_err() {
         tracing::warn!(runs = core.runs.len(), "a session that is being closed waits for work that is not dropped");
         let _ = timeout(remaining(), core.runs.wait()).await;
     }

@@ -31,7 +31,7 @@ use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::batch::Batch;
 use crate::engine::messages::{
-    End, EngineConfig, HandOff, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK, WaitMode, Wish,
+    End, EngineConfig, HandOff, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK_INTERVAL, WaitMode, Wish,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -41,7 +41,7 @@ use crate::printable::printable;
 use crate::workers::share_woken_task;
 
 /// A request without an answer for so long may be lost. A new call then sends its own.
-const SLOW: Duration = Duration::from_millis(200);
+const LOST_REQUEST_THRESHOLD: Duration = Duration::from_millis(200);
 
 /// What is left to do when the mutex is unlocked.
 #[derive(Default)]
@@ -151,7 +151,8 @@ impl Core {
     /// Returns a place for the same wish that an earlier call has just given up.
     pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<PlaceView>> {
         let fits = |place: &Arc<PlaceView>| {
-            let may_be_lost = place.status().progress == Progress::Asked && place.taken.elapsed() > SLOW;
+            let may_be_lost =
+                place.status().progress == Progress::Asked && place.taken.elapsed() > LOST_REQUEST_THRESHOLD;
             let is_same = place.wish.rule == wish.rule && place.wish.mode == wish.mode;
             is_same
                 && !may_be_lost
@@ -369,7 +370,7 @@ fn plan_tick(state: &mut DriverState, deferred: &mut Deferred) {
 
 /// The ticker: it ticks and waits for retry tokens, until the session closes.
 pub(super) async fn run(core: Arc<Core>) {
-    let mut timer = pin!(sleep(TICK));
+    let mut timer = pin!(sleep(TICK_INTERVAL));
     let mut is_set = false;
     loop {
         let throttled = core.driver_state().throttled;
@@ -387,7 +388,7 @@ pub(super) async fn run(core: Arc<Core>) {
         }
         if core.driver_state().is_ticking && !is_set {
             is_set = true;
-            timer.as_mut().reset(Instant::now() + TICK);
+            timer.as_mut().reset(Instant::now() + TICK_INTERVAL);
         }
     }
 }

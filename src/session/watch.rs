@@ -24,7 +24,7 @@ use crate::name::{Key, Revision};
 use crate::sync::lock;
 
 /// How long a watch stays open when nobody needs it, and how many such watches there may be.
-const LINGER: Duration = Duration::from_secs(1);
+const IDLE_WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGERING: usize = 64;
 
 /// A watch that nobody needs is closed after more deletions than this. The first deletion is that of the session's own
@@ -204,7 +204,7 @@ impl Watches {
 
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.
     pub(crate) fn next_tidy(&self, now: Instant) -> Option<Instant> {
-        self.lock().idle.front().map(|(since, _)| *since + LINGER).filter(|at| *at > now)
+        self.lock().idle.front().map(|(since, _)| *since + IDLE_WATCH_TIMEOUT).filter(|at| *at > now)
     }
 
     /// Requests the watches that are still needed again.
@@ -300,7 +300,7 @@ impl WatchTable {
     fn tidy(&mut self, now: Instant) -> Option<i64> {
         while self.surplus.is_empty() {
             let (since, _) = self.idle.front()?;
-            if now.duration_since(*since) < LINGER && self.idle.len() <= LINGERING {
+            if now.duration_since(*since) < IDLE_WATCH_TIMEOUT && self.idle.len() <= LINGERING {
                 return None;
             }
             let (since, key) = self.idle.pop_front()?;

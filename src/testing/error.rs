@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitStatus;
 
-use super::plan::LIMIT;
+use super::plan::MEMBER_TIMEOUT;
 
 /// An error of the etcd for tests.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +34,7 @@ pub enum Error {
         member: usize,
     },
     /// Something did not happen in time.
-    #[error("timed out after {LIMIT:?}, waiting {what}; the end of the log:\n{log}")]
+    #[error("timed out after {MEMBER_TIMEOUT:?}, waiting {what}; the end of the log:\n{log}")]
     TimedOut {
         /// What this waited for.
         what: String,

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use super::error::{Error, Result, io_error};
 use super::member::{MemberProcess, Signal};
 use super::metrics;
-use super::plan::{LIMIT, POLL, directly};
+use super::plan::{MEMBER_TIMEOUT, POLL_INTERVAL, directly};
 use super::port::Port;
 use crate::{Session, SessionBuilder};
 
@@ -157,7 +157,7 @@ impl Etcd {
     /// Cancel safe. Dropping the future has no effect.
     pub async fn leader(&self) -> Result<usize> {
         let begun = Instant::now();
-        while begun.elapsed() < LIMIT {
+        while begun.elapsed() < MEMBER_TIMEOUT {
             let mut leaders = Vec::new();
             for (index, member) in self.running() {
                 if member.leads().await {
@@ -168,7 +168,7 @@ impl Etcd {
             if let [leader] = *leaders {
                 return Ok(leader);
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let logs: Vec<_> = self.members.iter().map(MemberProcess::tail).collect();
         Err(Error::TimedOut { what: "for the cluster to have a leader".into(), log: logs.join("\n") })
@@ -217,11 +217,11 @@ impl Etcd {
         let stopped = &self.members[member];
         stopped.signal(Signal::Stop)?;
         let begun = Instant::now();
-        while begun.elapsed() < LIMIT {
+        while begun.elapsed() < MEMBER_TIMEOUT {
             if stopped.has_ended()? {
                 return Ok(());
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(Error::TimedOut { what: format!("for etcd member {member} to stop"), log: stopped.tail() })
     }

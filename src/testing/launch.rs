@@ -10,7 +10,7 @@ use super::error::{Error, Result, io_error};
 use super::etcd::Etcd;
 use super::install;
 use super::member::MemberProcess;
-use super::plan::{Front, LIMIT, POLL, Plan};
+use super::plan::{Front, MEMBER_TIMEOUT, POLL_INTERVAL, Plan};
 use super::port::Port;
 
 /// How often a start is tried when somebody else is faster to take the ports.
@@ -64,7 +64,7 @@ impl Etcd {
         let member = &self.members[index];
         let mut client = self.member_client(index).await?;
         let begun = Instant::now();
-        while begun.elapsed() < LIMIT {
+        while begun.elapsed() < MEMBER_TIMEOUT {
             let quorum = 2 * self.running().count() > self.members.len();
             let ready = if quorum { member.answers(&mut client).await } else { member.listens().await };
             for member in fallible {
@@ -73,7 +73,7 @@ impl Etcd {
             if ready {
                 return Ok(());
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(Error::TimedOut { what: format!("for etcd member {index} to answer"), log: member.tail() })
     }

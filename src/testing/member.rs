@@ -25,7 +25,7 @@ use super::plan::Plan;
 use crate::sync::lock;
 
 /// How long one question to a member may take before it is asked again.
-const ASK: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How much of a log an error quotes.
 const TAIL_LINES: usize = 40;
@@ -169,16 +169,16 @@ impl MemberProcess {
             read.map_or_else(|error| wants_login(&error), |_| true)
                 && is_itself.unwrap_or_else(|error| wants_login(&error))
         };
-        timeout(ASK, asked).await.unwrap_or(false)
+        timeout(PROBE_TIMEOUT, asked).await.unwrap_or(false)
     }
 
     pub(super) async fn listens(&self) -> bool {
-        matches!(timeout(ASK, TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))).await, Ok(Ok(_)))
+        matches!(timeout(PROBE_TIMEOUT, TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))).await, Ok(Ok(_)))
     }
 
     /// Whether it says that it leads. The metrics tell it without a login, unlike etcd's API.
     pub(super) async fn leads(&self) -> bool {
-        let metrics = timeout(ASK, metrics::fetch(self.port)).await;
+        let metrics = timeout(PROBE_TIMEOUT, metrics::fetch(self.port)).await;
         metrics.is_ok_and(|read| read.is_ok_and(|text| metrics::sum(&text, "etcd_server_is_leader", "") == Some(1.0)))
     }
 

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// How long a member may take to answer.
-const LIMIT: Duration = Duration::from_secs(5);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `GET /metrics` on a member's client port.
 pub(super) async fn fetch(port: u16) -> io::Result<String> {
@@ -21,7 +21,7 @@ pub(super) async fn fetch(port: u16) -> io::Result<String> {
         stream.read_to_string(&mut answer).await?;
         Ok::<_, io::Error>(answer)
     };
-    let answer = timeout(LIMIT, asked).await.unwrap_or_else(|late| Err(late.into()))?;
+    let answer = timeout(METRICS_TIMEOUT, asked).await.unwrap_or_else(|late| Err(late.into()))?;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
     let status = head.lines().next().unwrap_or_default();
     if status.split(' ').nth(1) == Some("200") {

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a member may take to start or to stop, and a cluster to elect. Far beyond what a loaded machine needs.
-pub(super) const LIMIT: Duration = Duration::from_secs(30);
+pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a condition is checked.
-pub(super) const POLL: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Told where each member listens for its peers, says where they reach it.
 pub(super) type Front<'a> = dyn FnMut(&[SocketAddr]) -> io::Result<Vec<SocketAddr>> + Send + 'a;

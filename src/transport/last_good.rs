@@ -10,13 +10,13 @@ use tokio::time::{Instant, timeout};
 use crate::sync::lock;
 
 /// How long to wait if there is an earlier outcome to fall back on.
-const WITH_EARLIER: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait if there is none.
-const WITHOUT: Duration = Duration::from_secs(5);
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// If nobody was waiting when an attempt ended, the next caller within this time gets its outcome.
-const FRESH: Duration = Duration::from_secs(10);
+const OUTCOME_RETENTION: Duration = Duration::from_secs(10);
 
 /// Runs one attempt at a time, since each one that hangs takes a thread, and keeps the last success.
 pub(super) struct LastGood<T, E> {
@@ -74,7 +74,7 @@ where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let last = self.last().filter(|_| earlier == Earlier::Usable);
-        let limit = if last.is_some() { WITH_EARLIER } else { WITHOUT };
+        let limit = if last.is_some() { REFRESH_TIMEOUT } else { FIRST_ATTEMPT_TIMEOUT };
         let found = match timeout(limit, self.attempt(begin)).await {
             Ok((found, _)) => self.take(found),
             Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, TooLong(what.to_owned(), limit)).into())),
@@ -108,8 +108,9 @@ where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let mut state = self.state();
-        let is_fresh =
-            |attempt: &Attempt<T, E>| attempt.clone().now_or_never().is_none_or(|(_, at)| at.elapsed() < FRESH);
+        let is_fresh = |attempt: &Attempt<T, E>| {
+            attempt.clone().now_or_never().is_none_or(|(_, at)| at.elapsed() < OUTCOME_RETENTION)
+        };
         if let Some(attempt) = state.attempt.clone().filter(is_fresh) {
             return attempt;
         }

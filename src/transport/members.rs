@@ -15,7 +15,7 @@ use super::request_kind::RequestKind;
 use crate::sync::lock;
 
 /// For this long, a member that failed is asked after all others.
-const AVOIDED: Duration = Duration::from_secs(30);
+const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct KnownMembers {
@@ -70,7 +70,7 @@ impl KnownMembers {
 
     fn failed(&self) -> MutexGuard<'_, HashMap<SocketAddr, MemberFailure>> {
         let mut failed = lock(&self.failed);
-        failed.retain(|_, failure| failure.when.elapsed() < AVOIDED);
+        failed.retain(|_, failure| failure.when.elapsed() < FAILURE_RETENTION);
         failed
     }
 

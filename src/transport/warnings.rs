@@ -16,7 +16,7 @@ use crate::sync::lock;
 pub(super) const TARGET: &str = "tenure::reach::warnings";
 
 /// How long a session may take to open before it says why.
-const QUIET: Duration = Duration::from_secs(1);
+const SLOW_OPENING_THRESHOLD: Duration = Duration::from_secs(1);
 
 const UNRENEWED: &str = "it answers, but does not renew the lease (etcd's grpc-proxy does so if authentication is on, or if \
                          one member hangs: connect to the members directly. If there is no such proxy, a member is \
@@ -56,7 +56,7 @@ impl Opening {
         let (reason, mut last) = watch::channel(OpeningFailure { text: at(endpoints, "no answer"), has_hint: false });
         if let Some(patience) = patience {
             tokio::spawn(async move {
-                if let Ok(Err(_)) = timeout(QUIET, last.wait_for(|reason| reason.has_hint)).await {
+                if let Ok(Err(_)) = timeout(SLOW_OPENING_THRESHOLD, last.wait_for(|reason| reason.has_hint)).await {
                     // The wait is over.
                     return;
                 }

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::failure::{Exit, Failure, NO_READER};
 use crate::printable::printable;
 use crate::process::held::Hold;
-use crate::stderr::{self, STALL};
+use crate::stderr::{self, OUTPUT_TIMEOUT};
 
 /// The output format.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +47,7 @@ impl Output {
 
     /// Prints one line on standard output, for a caller that has more to do. If nobody reads it soon, it is written later.
     pub(crate) async fn event(self, text: impl fmt::Display, object: &Value) -> Result<(), Failure> {
-        timeout(STALL, self.line(text, object)).await.unwrap_or(Ok(()))
+        timeout(OUTPUT_TIMEOUT, self.line(text, object)).await.unwrap_or(Ok(()))
     }
 
     /// Prints the whole result on standard output.

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 /// How long the holder of a lock waits for one line of its output.
-pub(crate) const STALL: Duration = Duration::from_secs(1);
+pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many lines can wait. Further ones are dropped.
 const CAPACITY: usize = 10_000;
@@ -33,7 +33,7 @@ pub(crate) fn print(line: String) {
     if thread::Builder::new().name("stderr".into()).spawn(write_all).is_err() {
         write_all();
     }
-    drop(ALL_WRITTEN.wait_timeout_while(lines(), STALL, |waiting| !waiting.is_empty()));
+    drop(ALL_WRITTEN.wait_timeout_while(lines(), OUTPUT_TIMEOUT, |waiting| !waiting.is_empty()));
 }
 
 fn write_all() {

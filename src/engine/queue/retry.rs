@@ -9,7 +9,7 @@ use super::{Context, PendingRead, Queue, Sent};
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 use crate::engine::retry_tokens::RetryKind;
 
-/// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK): after 0.3, 0.6, 1.2 and 2.4 s.
+/// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK_INTERVAL): after 0.3, 0.6, 1.2 and 2.4 s.
 const TICKS_UNTIL_HEDGE: [u32; 4] = [6, 12, 24, 48];
 
 impl Queue {

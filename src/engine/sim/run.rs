@@ -101,8 +101,8 @@ fn report(failure: &Finding) -> String {
 
 /// Strikes out whatever the failure does not need, in ever smaller pieces.
 fn shrink(plan: Plan, schedule: &[Event], message: &str) -> Vec<Event> {
-    const PATIENCE: Duration = Duration::from_secs(2);
-    let end = Instant::now() + PATIENCE;
+    const SHRINK_TIMEOUT: Duration = Duration::from_secs(2);
+    let end = Instant::now() + SHRINK_TIMEOUT;
     let fails = |schedule: &[Event]| caught(|| World::new(plan).replay(schedule)).is_some_and(|new| new == message);
     let mut short = schedule.to_vec();
     let mut piece = short.len() / 2;

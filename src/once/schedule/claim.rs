@@ -6,7 +6,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, Result};
 use crate::guard::Guard;
-use crate::lock::queue_handle::ANSWER;
+use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
 use crate::once::Once;
 use crate::once::date::Date;
 use crate::once::expiry::RecordValue;
@@ -114,7 +114,8 @@ pub(super) async fn give_try_back(slot: &Slot) -> Result<()> {
         }
         Ok::<_, Error>(())
     };
-    let _ = tokio::join!(timeout(ANSWER, giving_back), slot.report(Some("the shutdown has interrupted it")));
+    let _ =
+        tokio::join!(timeout(LEAST_ANSWER_TIMEOUT, giving_back), slot.report(Some("the shutdown has interrupted it")));
     Ok(())
 }
 

@@ -23,7 +23,7 @@ const QUESTIONS: usize = 64;
 
 /// How many releases are remembered for questions that come late, for how long, and how often each is told.
 const RELEASES: usize = 256;
-const REMEMBERED: Duration = Duration::from_secs(2);
+const RELEASE_RETENTION: Duration = Duration::from_secs(2);
 const ANSWERS: usize = 64;
 
 /// After this time a question is sent again. On its way through a network with address translation, an answer passes
@@ -31,7 +31,7 @@ const ANSWERS: usize = 64;
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// When the key of a holder that has released should be gone.
-pub(crate) const OVERDUE: Duration = Duration::from_millis(500);
+pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_millis(500);
 const KEPT_OVERDUE: usize = 1024;
 
 pub(crate) struct DirectHandover {
@@ -126,7 +126,7 @@ impl DirectHandover {
     /// Answers if the holder has released, else keeps the question. Fails with the reason if it does neither.
     fn answer(&self, of: Use, from: SocketAddr) -> Result<(), &'static str> {
         let mut tables = self.lock();
-        let is_asked = |released: &&mut Released| released.of == of && released.at.elapsed() <= REMEMBERED;
+        let is_asked = |released: &&mut Released| released.of == of && released.at.elapsed() <= RELEASE_RETENTION;
         if let Some(released) = tables.released.iter_mut().rev().find(is_asked) {
             if released.answers == ANSWERS {
                 return Err("limit");
@@ -171,7 +171,7 @@ impl DirectHandover {
                 again.push((*of, awaited.seal.address));
             }
         }
-        let count = tables.handed_over.iter().take_while(|(since, ..)| now - *since >= OVERDUE).count();
+        let count = tables.handed_over.iter().take_while(|(since, ..)| now - *since >= DELETION_TIMEOUT).count();
         let overdue = tables.handed_over.drain(..count).map(|(_, key, created)| (key, created)).collect();
         drop(tables);
         for (of, address) in again {
@@ -244,7 +244,7 @@ impl SealedKey {
         let questions = own.remove(&self.key);
         let asked: Vec<SocketAddr> =
             questions.into_iter().flatten().filter(|(about, _)| *about == created).map(|(_, from)| from).collect();
-        while released.len() == RELEASES || released.front().is_some_and(|oldest| now - oldest.at > REMEMBERED) {
+        while released.len() == RELEASES || released.front().is_some_and(|oldest| now - oldest.at > RELEASE_RETENTION) {
             released.pop_front();
         }
         released.push_back(Released { at: now, of, secret, answers: asked.len() });

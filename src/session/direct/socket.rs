@@ -17,7 +17,7 @@ use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 /// How many datagrams are processed in one period, so that a flood leaves time for renewals. The rest waits in the
 /// system's buffer, which drops what does not fit.
 const BUDGET: usize = 5_000;
-const PERIOD: Duration = Duration::from_millis(100);
+const BUDGET_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until the session closes.
 pub(crate) async fn run(core: Arc<Core>, exchange: Arc<DirectHandover>) {
@@ -46,12 +46,12 @@ async fn receive(core: &Arc<Core>, exchange: &DirectHandover) {
             core.report(|running| running.engine.hear(&receipt));
         }
         received += 1;
-        if period.elapsed() >= PERIOD {
+        if period.elapsed() >= BUDGET_INTERVAL {
             period = Instant::now();
             received = 0;
         } else if received == BUDGET {
             telemetry::datagram_refused("limit");
-            sleep_until(period + PERIOD).await;
+            sleep_until(period + BUDGET_INTERVAL).await;
         }
     }
 }

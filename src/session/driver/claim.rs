@@ -22,7 +22,7 @@ use crate::telemetry::{Holding, Waiting};
 use crate::token::FencingToken;
 
 /// The least time that a hedged request gets for its answer.
-const SHORTEST: Duration = Duration::from_millis(100);
+const LEAST_HEDGE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Dropping it gives its place up.
 pub(crate) struct Claim {
@@ -119,9 +119,9 @@ impl Claim {
         loop {
             let now = Instant::now();
             let left = until.saturating_duration_since(now).min(self.session.core().call_limit);
-            let pause = SHORTEST.max(left / share);
+            let pause = LEAST_HEDGE_TIMEOUT.max(left / share);
             share = 4;
-            let next = if left < pause + SHORTEST { until } else { now + pause };
+            let next = if left < pause + LEAST_HEDGE_TIMEOUT { until } else { now + pause };
             match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
                 (Err(_), None) if next == until => {

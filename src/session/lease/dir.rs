@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Lease;
-use super::evidence::{self, DeadLease, Finding, MISMATCH, PAUSES};
+use super::evidence::{self, DeadLease, Finding, MISMATCH, RECHECK_DELAYS};
 use super::file::{LeaseFile, discard, left_in, on_disk};
 use crate::client::first_options::is_shortage;
 use crate::client::requests::Requests;
@@ -121,7 +121,7 @@ impl LeaseDir {
             failure = Some(error);
             Vec::new()
         });
-        let mut pauses = PAUSES.into_iter();
+        let mut pauses = RECHECK_DELAYS.into_iter();
         loop {
             // All files come first, because a revocation can wait for longer than this process lives.
             let mut locked = Vec::new();

@@ -22,7 +22,7 @@ pub(crate) const SECRET: usize = 33;
 
 /// The pauses before a file that is locked is examined again. A supervisor may start a reaper while a large process, or a
 /// child of it, is still ending.
-pub(crate) const PAUSES: [Duration; 4] =
+pub(crate) const RECHECK_DELAYS: [Duration; 4] =
     [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
 
 pub(crate) const MISMATCH: &str = "removed a lease file that proves nothing, so its lease lasts for the TTL: it is a copy, or was \

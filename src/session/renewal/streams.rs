@@ -35,7 +35,7 @@ use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeep
 
 /// When a new stream has proved nothing for this long, etcd is asked how long the lease lives. It tells whole seconds and drops
 /// the rest, so the question is worth most shortly before a second has passed.
-const UNPROVEN: Duration = Duration::from_millis(750);
+const UNPROVEN_STREAM_THRESHOLD: Duration = Duration::from_millis(750);
 
 /// Why a stream has ended.
 enum StreamEnd {
@@ -98,7 +98,7 @@ impl Renewals<'_> {
         let is_direct = self.requests.transport.as_ref().is_some_and(Transport::is_direct);
         let mut has_answered = false;
         let asking = async {
-            sleep(UNPROVEN).await;
+            sleep(UNPROVEN_STREAM_THRESHOLD).await;
             has_answered = self.lease.sent() < opened && self.ask_time_to_live().await;
             pending().await
         };

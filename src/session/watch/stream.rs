@@ -69,7 +69,7 @@ async fn keep(core: &Arc<Core>) {
                 telemetry::watches_restarted();
                 tracing::debug!(why = &*printable(&why), "the watch stream broke");
                 // A rewind shows that etcd answers again, so the back-off starts anew.
-                if opened.elapsed() > backoff::LASTING || epoch.is_over() {
+                if opened.elapsed() > backoff::LASTING_STREAM_THRESHOLD || epoch.is_over() {
                     delays.reset();
                 }
                 token.recover(core, &why, &mut delays).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::{LINGER, Notice, Scope, Sending, Watcher, Watches};
+use super::{IDLE_WATCH_TIMEOUT, Notice, Scope, Sending, Watcher, Watches};
 use crate::name::Key;
 
 struct Deaf;
@@ -77,6 +77,6 @@ fn a_watch_that_nobody_needs_is_closed_now_or_at_a_known_time() {
     // However long it takes to get from the one question to the other.
     assert!(watches.next_request(begun).is_none());
     let due = watches.next_tidy(begun).expect("it lingers");
-    assert!(due >= begun + LINGER);
+    assert!(due >= begun + IDLE_WATCH_TIMEOUT);
     assert!(matches!(watches.next_request(due), Some(Sending::Cancel(closed)) if closed == id));
 }

@@ -11,14 +11,14 @@ use crate::name::Revision;
 pub(crate) type Time = Duration;
 
 /// etcd looks for expired leases this often.
-const SCAN: Duration = Duration::from_millis(500);
+const EXPIRY_SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The shortest TTL that etcd grants at its default election timeout, and the longest, in seconds.
 const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
 
 /// What a new leader adds to every lease.
-const EXTENSION: Duration = Duration::from_secs(1);
+const NEW_LEADER_EXTENSION: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(crate) struct FakeLease {
@@ -53,8 +53,8 @@ impl FakeLease {
 
     /// The first scan that finds it expired.
     fn due(&self) -> Time {
-        let scans = self.expires.as_nanos().div_ceil(SCAN.as_nanos());
-        SCAN * u32::try_from(scans).unwrap_or(u32::MAX)
+        let scans = self.expires.as_nanos().div_ceil(EXPIRY_SCAN_INTERVAL.as_nanos());
+        EXPIRY_SCAN_INTERVAL * u32::try_from(scans).unwrap_or(u32::MAX)
     }
 }
 
@@ -129,7 +129,7 @@ impl Leases {
     /// A new leader gives every lease its full TTL, and more.
     pub(crate) fn extend(&mut self, now: Time) {
         for lease in self.all.values_mut() {
-            lease.refresh(now + EXTENSION);
+            lease.refresh(now + NEW_LEADER_EXTENSION);
         }
     }
 

@@ -15,7 +15,7 @@ use super::store::{Change, KeyRange, Store};
 use crate::name::Revision;
 
 /// etcd serves the watches that are behind this often.
-const LOOP: Duration = Duration::from_millis(100);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What etcd answers in place of an id.
 const NO_ID: i64 = -1;
@@ -173,8 +173,8 @@ impl FakeWatches {
 
 /// The next run of the loop.
 fn after(now: Time) -> Time {
-    let runs = now.as_nanos() / LOOP.as_nanos() + 1;
-    LOOP * u32::try_from(runs).unwrap_or(u32::MAX)
+    let runs = now.as_nanos() / CATCH_UP_INTERVAL.as_nanos() + 1;
+    CATCH_UP_INTERVAL * u32::try_from(runs).unwrap_or(u32::MAX)
 }
 
 fn each(streams: &mut BTreeMap<StreamId, FakeStream>) -> impl Iterator<Item = (StreamId, i64, &mut FakeWatch)> {

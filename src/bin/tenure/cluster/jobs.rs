@@ -14,7 +14,7 @@ use super::sessions::Sessions;
 pub(crate) const JOB: &str = "job";
 
 /// A slot is overdue if nobody has begun it for so long. This allows for clocks that differ, and for a fail-over.
-const OVERDUE: Duration = Duration::from_secs(60);
+const OVERDUE_SLOT_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The statuses of the jobs whose names begin with a prefix. Empty if this user may not read them.
 #[derive(Debug, Default)]
@@ -94,7 +94,7 @@ impl Jobs {
             error: last.error().map(str::to_owned),
         });
         let newest_done = status.done().and_then(|slot| humantime::parse_rfc3339(slot).ok()).or(status.succeeded());
-        let state = if status.next().zip(self.now).is_some_and(|(next, now)| next + OVERDUE < now) {
+        let state = if status.next().zip(self.now).is_some_and(|(next, now)| next + OVERDUE_SLOT_THRESHOLD < now) {
             JobState::Overdue
         } else if status.given_up() > newest_done {
             JobState::GivenUp

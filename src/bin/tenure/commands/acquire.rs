@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ahead::ahead;
 use super::check::Check;
-use super::limit::{ANSWER, TimeLimit};
+use super::limit::{LEAST_ANSWER_TIMEOUT, TimeLimit};
 use super::session::{in_session, no_answer};
 use super::{claim, schedule};
 use crate::args::{Common, Lock, MIN_TTL_OF_COMMAND, Once};
@@ -22,10 +22,10 @@ use crate::process::signals::{FORWARDED, Signals};
 
 /// If the wait takes longer, a message says who holds the lock: soon at a terminal, later in a log.
 const LONG_AT_TERMINAL: Duration = Duration::from_secs(1);
-const LONG: Duration = Duration::from_secs(5);
+const LONG_WAIT_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// How long this may take to find words when the limit has passed.
-const LATER: Duration = Duration::from_millis(200);
+const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long etcd remembers the last success of a job. A tenth of it, for the first success, is more than a month.
 const LAST_SUCCESS: Duration = Duration::from_secs(400 * 24 * 60 * 60);
@@ -150,7 +150,7 @@ pub(super) async fn keep(
 ) -> Result<Exit, Failure> {
     let work = async |session: &Session, signals: &mut Signals| {
         // The limit of the call itself comes first, and knows more.
-        let limit = wanted.limit.for_answer().saturating_add(2 * LATER);
+        let limit = wanted.limit.for_answer().saturating_add(2 * EXPLANATION_TIMEOUT);
         let hold = tokio::select! {
             // What arrived before the command began is not for the command.
             biased;
@@ -191,7 +191,7 @@ pub(super) async fn wait(
     let name = wanted.name;
     let telling = async {
         if !options.quiet {
-            sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG }).await;
+            sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG_WAIT_THRESHOLD }).await;
             output.note(format_args!("{name}: waiting{}", wanted.obstacle(session).await));
         }
         std::future::pending().await
@@ -213,9 +213,12 @@ pub(super) async fn wait(
         }
         Waited::NotFree => {
             let limit = wanted.limit.length.map(|limit| format!(" within {}", humantime::format_duration(limit)));
-            let ahead = timeout(if limit.is_some() { LATER } else { ANSWER }, wanted.obstacle(session))
-                .await
-                .unwrap_or_default();
+            let ahead = timeout(
+                if limit.is_some() { EXPLANATION_TIMEOUT } else { LEAST_ANSWER_TIMEOUT },
+                wanted.obstacle(session),
+            )
+            .await
+            .unwrap_or_default();
             Err(Failure::new(NOT_FREE, format_args!("{name}: not free{}{ahead}", limit.unwrap_or_default())))
         }
     }

@@ -7,7 +7,7 @@ use tenure::{Result, Session};
 use tokio::time::timeout;
 
 /// How long the claim goes on between two looks at the queue.
-const STEP: Duration = Duration::from_millis(20);
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the result of `claim`, or `None` if it stands behind somebody in the queue of the job after `limit`.
 ///
@@ -20,7 +20,7 @@ pub(super) async fn unless_waiting<T>(
     claim: impl Future<Output = Result<T>>,
 ) -> Result<Option<T>> {
     let mut claim = pin!(claim);
-    let mut step = limit.max(STEP);
+    let mut step = limit.max(QUEUE_POLL_INTERVAL);
     loop {
         if let Ok(claimed) = timeout(step, &mut claim).await {
             return claimed.map(Some);
@@ -29,6 +29,6 @@ pub(super) async fn unless_waiting<T>(
         if queue.iter().skip(1).any(|waiter| waiter.lease() == session.lease_id()) {
             return Ok(None);
         }
-        step = STEP;
+        step = QUEUE_POLL_INTERVAL;
     }
 }

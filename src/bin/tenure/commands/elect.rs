@@ -16,10 +16,10 @@ use crate::process::held::Hold;
 use crate::process::signals::{FORWARDED, Signals};
 
 /// How long `--stay` waits for an etcd that is away at the start.
-const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const STAY_OPEN_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// How long `--stay` pauses after a campaign has failed: at most, and half of it at least.
-const PAUSE: Duration = Duration::from_secs(1);
+const CAMPAIGN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Result<Exit, Failure> {
     let Elect { name, value, check: address, priority, min_term, stay, wait: WaitOptions { now, timeout }, options } =
@@ -67,14 +67,14 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
                     said = Some(failure.message);
                     tokio::select! {
                         signal = signals.ending() => return Ok(Exit::by(signal)),
-                        () = sleep(PAUSE.mul_f32(1.0 - fastrand::f32() / 2.0)) => {}
+                        () = sleep(CAMPAIGN_RETRY_INTERVAL.mul_f32(1.0 - fastrand::f32() / 2.0)) => {}
                     }
                 }
                 Err(failure) => return Err(failure),
             }
         }
     };
-    in_session(common, for_hold(&options, None)?, TimeLimit::from_now(Some(YEAR)), &FORWARDED, terms).await
+    in_session(common, for_hold(&options, None)?, TimeLimit::from_now(Some(STAY_OPEN_TIMEOUT)), &FORWARDED, terms).await
 }
 
 /// Campaigns, and leads for one term without a command.

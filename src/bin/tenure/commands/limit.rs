@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The time that etcd has to answer, even if the user has set a shorter limit.
-pub(super) const ANSWER: Duration = Duration::from_secs(1);
+pub(super) const LEAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(super) struct TimeLimit {
@@ -26,6 +26,7 @@ impl TimeLimit {
 
     /// Returns how long etcd may take to answer: in all a second at least, even if the limit is shorter.
     pub(super) fn for_answer(self) -> Duration {
-        self.length.map_or(Duration::MAX, |length| length.max(ANSWER).saturating_sub(self.begun.elapsed()))
+        self.length
+            .map_or(Duration::MAX, |length| length.max(LEAST_ANSWER_TIMEOUT).saturating_sub(self.begun.elapsed()))
     }
 }

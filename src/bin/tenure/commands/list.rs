@@ -17,7 +17,7 @@ use crate::options::Scope;
 use crate::output::{Output, Table, base64_unless_text, with_field};
 
 /// If a lease lives for so long, a crash of its owner blocks everybody behind it for hours.
-const LONG: Duration = Duration::from_secs(3_600);
+const LONG_TTL_THRESHOLD: Duration = Duration::from_secs(3_600);
 
 pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;
@@ -78,7 +78,9 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
         let remaining = match (place.waiter.lease(), lease) {
             (0, _) => Some("never expires".to_owned()),
             // Whoever reads this should not have to count the digits.
-            (_, Some((_, left))) if left >= LONG => Some(format!("{}h: long lease", left.as_secs().div_ceil(3_600))),
+            (_, Some((_, left))) if left >= LONG_TTL_THRESHOLD => {
+                Some(format!("{}h: long lease", left.as_secs().div_ceil(3_600)))
+            }
             (_, lease) => lease.map(|(granted, left)| format!("{}s of {}s", left.as_secs(), granted.as_secs())),
         };
         let dash = || "-".to_owned();

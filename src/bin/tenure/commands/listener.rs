@@ -21,10 +21,10 @@ const CONNECTIONS: usize = 256;
 
 /// A connection is closed if nothing was read or written for this long. Prometheus asks once a minute by default, and keeps
 /// its connection.
-const SILENCE: Duration = Duration::from_secs(90);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How soon a connection that waits looks again for one that can be closed.
-const RETRY: Duration = Duration::from_millis(100);
+const EVICTION_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct LimitedListener {
     listener: TcpListener,
@@ -61,7 +61,7 @@ impl Connection {
     /// Returns the result of a read or write, or an error if there was none for too long.
     fn limit<T>(&mut self, context: &mut Context<'_>, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if done.is_ready() {
-            self.timer.fire_after(SILENCE);
+            self.timer.fire_after(IDLE_TIMEOUT);
             return done;
         }
         self.timer.sleep().as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
@@ -83,7 +83,7 @@ impl LimitedListener {
             if self.free.available_permits() == 0 {
                 self.close_most_silent();
             }
-            if let Ok(counted) = timeout(RETRY, self.free.clone().acquire_owned()).await {
+            if let Ok(counted) = timeout(EVICTION_RETRY_INTERVAL, self.free.clone().acquire_owned()).await {
                 return counted.expect("the semaphore is never closed");
             }
         }
@@ -92,7 +92,7 @@ impl LimitedListener {
     fn close_most_silent(&self) {
         let timers = self.open.iter().filter_map(Weak::upgrade);
         if let Some(timer) = timers.min_by_key(|timer| timer.sleep().deadline())
-            && timer.remaining() + self.protected <= SILENCE
+            && timer.remaining() + self.protected <= IDLE_TIMEOUT
         {
             timer.fire_after(Duration::ZERO);
         }
@@ -106,7 +106,7 @@ impl Listener for LimitedListener {
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         let (stream, address) = Listener::accept(&mut self.listener).await;
         let counted = self.room().await;
-        let timer = Arc::new(SilenceTimer(Mutex::new(Box::pin(sleep(SILENCE)))));
+        let timer = Arc::new(SilenceTimer(Mutex::new(Box::pin(sleep(IDLE_TIMEOUT)))));
         self.open.retain(|timer| timer.strong_count() > 0);
         self.open.push(Arc::downgrade(&timer));
         (Connection { stream, timer, _counted: counted }, address)
@@ -157,10 +157,10 @@ mod tests {
         let (mut connection, _) = listener.accept().await;
         for _ in 0..2 {
             connection.write_all(b"!").await?;
-            assert!(timeout(SILENCE * 2 / 3, connection.read_u8()).await.is_err(), "it ended after a write");
+            assert!(timeout(IDLE_TIMEOUT * 2 / 3, connection.read_u8()).await.is_err(), "it ended after a write");
             peer.write_all(b"?").await?;
             connection.read_u8().await?;
-            assert!(timeout(SILENCE * 2 / 3, connection.read_u8()).await.is_err(), "it ended after a read");
+            assert!(timeout(IDLE_TIMEOUT * 2 / 3, connection.read_u8()).await.is_err(), "it ended after a read");
         }
         assert_eq!(connection.read_u8().await.map_err(|error| error.kind()), Err(io::ErrorKind::TimedOut));
         Ok(())

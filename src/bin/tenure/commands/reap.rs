@@ -16,17 +16,17 @@ use tokio::time::{sleep, timeout};
 use super::session::interruptible;
 use crate::args::{Common, Reap};
 use crate::connect;
-use crate::evidence::{self, DeadLease, Finding, MISMATCH, PAUSES};
+use crate::evidence::{self, DeadLease, Finding, MISMATCH, RECHECK_DELAYS};
 use crate::failure::{Exit, Failure, OTHER, UNREACHABLE, USAGE};
 use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
 
 /// How often `--follow` looks for new files, and how soon it tries again after a failure.
-const POLL: Duration = Duration::from_millis(100);
-const RETRY: Duration = Duration::from_millis(500);
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often `--follow` uses its login. By default, etcd forgets one after five idle minutes.
-const PROBE: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long `--follow` may go on after SIGTERM. The kubelet gives a sidecar 2 s.
 const LAST_PASS_TIMEOUT: Duration = Duration::from_millis(1_800);
@@ -61,7 +61,7 @@ struct Reaper<'a> {
 
 impl Reaper<'_> {
     async fn once(&mut self) -> Result<Exit, Failure> {
-        let mut pauses = PAUSES.into_iter();
+        let mut pauses = RECHECK_DELAYS.into_iter();
         loop {
             let mut is_locked = false;
             let notice = |_: &Path| {
@@ -87,7 +87,7 @@ impl Reaper<'_> {
         let mut threads = 0;
         let mut probed = Instant::now();
         loop {
-            if probed.elapsed() >= PROBE {
+            if probed.elapsed() >= PROBE_INTERVAL {
                 // An outage matters only if there is a lease to revoke, and that request tells of it.
                 let _ = self.probe().await;
                 probed = Instant::now();
@@ -98,7 +98,9 @@ impl Reaper<'_> {
                 waits
             };
             told = self.pass(wait).await.err().map(|failure| self.tell(failure, told.take()));
-            if let Ok(Some(file)) = timeout(if told.is_some() { RETRY } else { POLL }, unlocked.recv()).await {
+            if let Ok(Some(file)) =
+                timeout(if told.is_some() { RETRY_INTERVAL } else { SCAN_INTERVAL }, unlocked.recv()).await
+            {
                 threads -= 1;
                 self.settled.remove(&file);
             }
@@ -194,7 +196,7 @@ fn wait_for_lock(path: &Path, unlocked: UnboundedSender<PathBuf>) -> io::Result<
     let path = path.to_owned();
     thread::Builder::new().name("reap".into()).spawn(move || {
         if flock(&file, FlockOperation::LockExclusive).is_err() {
-            thread::sleep(POLL);
+            thread::sleep(SCAN_INTERVAL);
         }
         drop(file);
         let _ = unlocked.send(path);

@@ -16,7 +16,7 @@ use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
 
 /// How often it checks whether they have released.
-const POLL: Duration = Duration::from_millis(200);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) async fn revoke(common: &Common, revoke: Revoke, output: Output) -> Result<Exit, Failure> {
     let limit = TimeLimit::from_now(revoke.timeout);
@@ -97,7 +97,7 @@ async fn ask(
                 Err(failure) if failure.code == UNREACHABLE && limit.length.is_some() => {}
                 Err(failure) => return Err(failure),
             }
-            sleep(POLL).await;
+            sleep(RELEASE_POLL_INTERVAL).await;
         }
         Ok(())
     };

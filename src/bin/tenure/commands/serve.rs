@@ -27,13 +27,13 @@ use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
 
 /// How often there is something new to show, at most.
-const PERIOD: Duration = Duration::from_millis(500);
+const SUMMARY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a lease is asked for, at most.
 const ASK_PERIOD: Duration = Duration::from_millis(50);
 
 /// A connection that has been silent for so long is no open page, and may be closed for another one.
-const IDLE: Duration = Duration::from_secs(5);
+const IDLE_CONNECTION_THRESHOLD: Duration = Duration::from_secs(5);
 
 pub(crate) async fn serve(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
     // What follows etcd runs beside the server, and ends with it.
@@ -42,7 +42,7 @@ pub(crate) async fn serve(common: &Common, serve: Serve, output: Output) -> Resu
 
 async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(&ENDING)?;
-    let (listener, address) = LimitedListener::bind(serve.listen, IDLE).await?;
+    let (listener, address) = LimitedListener::bind(serve.listen, IDLE_CONNECTION_THRESHOLD).await?;
     let mut live = tokio::select! {
         live = Live::start(common, &serve.scope) => live?,
         signal = signals.next() => return Ok(Exit::by(signal)),
@@ -62,7 +62,7 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
     let prefix = format!("{}{}", common.namespace, serve.scope.prefix);
     let server =
         tokio::spawn(axum::serve(listener, pages::routes(address.ip(), prefix, shown, questions)).into_future());
-    let mut periods = interval(PERIOD);
+    let mut periods = interval(SUMMARY_INTERVAL);
     let mut asks = interval(ASK_PERIOD);
     periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
     asks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -14,7 +14,7 @@ use crate::process::signals::Signals;
 use crate::process::terminal;
 
 /// How long closing may take if the caller should not wait for it.
-const HURRY: Duration = Duration::from_millis(500);
+const QUICK_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Opens a session for `work`, and closes it afterwards. If etcd can be reached, no key and no lease is left.
 pub(super) async fn in_session(
@@ -34,7 +34,7 @@ pub(super) async fn in_session(
     // A lost hold has nothing to release. After a time limit, the caller waits for the answer.
     let hurries = matches!(ended, Ok(Exit::Code(LOST))) || (limit.length.is_some() && ended.is_err());
     tokio::select! {
-        _ = timeout(if hurries { HURRY } else { Duration::MAX }, session.close()) => {}
+        _ = timeout(if hurries { QUICK_CLOSE_TIMEOUT } else { Duration::MAX }, session.close()) => {}
         // After a second signal, end at once. The lease expires by itself.
         signal = signals.ending() => ended = ended.map(|exit| exit.interrupted_by(signal)),
     }

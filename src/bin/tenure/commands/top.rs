@@ -30,13 +30,13 @@ use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
 
 /// The shortest time between two drawings, and between two questions for a lease.
-const TICK: Duration = Duration::from_millis(50);
+const SHORTEST_DRAW_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest time between two drawings, because ages grow.
-const STILL: Duration = Duration::from_millis(500);
+const LONGEST_DRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// In JSON.
-const PERIOD: Duration = Duration::from_secs(1);
+const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn top(common: &Common, top: Top, output: Output) -> Result<Exit, Failure> {
     check(&top, output)?;
@@ -74,7 +74,7 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
     let mut view = View::default();
     let mut terminal = Fullscreen::enter()?;
     let mut keys = EventStream::new();
-    let mut ticks = ticks(TICK);
+    let mut ticks = ticks(SHORTEST_DRAW_INTERVAL);
     let mut changed = true;
     let mut drawn = Instant::now();
     let mut wanted = Vec::new();
@@ -91,7 +91,7 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
             },
             _ = ticks.tick() => {
                 live.ask(wanted.iter().copied());
-                changed || drawn.elapsed() >= STILL
+                changed || drawn.elapsed() >= LONGEST_DRAW_INTERVAL
             }
             () = live.hear() => {
                 changed = true;
@@ -110,8 +110,8 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
 
 /// Prints a document a second: `count` of them, or without end.
 async fn print(mut live: Live, count: Option<u64>, output: Output) -> Result<Exit, Failure> {
-    let mut periods = ticks(PERIOD);
-    let mut asks = ticks(TICK);
+    let mut periods = ticks(JSON_INTERVAL);
+    let mut asks = ticks(SHORTEST_DRAW_INTERVAL);
     // The first one comes at once.
     periods.tick().await;
     let mut left = count;

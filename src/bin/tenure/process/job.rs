@@ -25,27 +25,27 @@ use super::held::Hold;
 use super::launcher;
 use super::signals::{ENDING, Signals};
 use super::terminal::{self, Terminal};
-use super::watchdog::{KILL, ask};
+use super::watchdog::{KILL_MARGIN, ask};
 use crate::output::Output;
 
 /// How often a command that needs the terminal tries to get it.
-const RETRY: Duration = Duration::from_millis(250);
+const TERMINAL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often it looks whether the processes have ended that outlive the command.
-const POLL: Duration = Duration::from_millis(25);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// If they take longer, a message says that the lock waits for them.
-const LONG: Duration = Duration::from_secs(1);
+const SLOW_EXIT_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// How long processes may outlive the command by default.
-const OUTLIVE: Duration = Duration::from_secs(30);
+const DEFAULT_KILL_AFTER: Duration = Duration::from_secs(30);
 
 /// How long the hold waits for processes after SIGKILL. Those of another user never end, nor do those that wait for a
 /// dead disk.
-const DYING: Duration = Duration::from_secs(10);
+const SIGKILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A command that still runs so long after SIGHUP has survived it, as servers do that reload their files.
-const SURVIVAL: Duration = Duration::from_secs(1);
+const RELOAD_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// The hold under which a job runs.
 #[derive(Clone, Copy)]
@@ -132,7 +132,7 @@ impl<'a> Job<'a> {
                     }
                     Change::Stopped(signal) => self.stopped = Some(signal),
                 },
-                () = sleep(RETRY), if self.stopped.is_some_and(asks) => {}
+                () = sleep(TERMINAL_RETRY_INTERVAL), if self.stopped.is_some_and(asks) => {}
                 // Somebody else may kill the command.
                 () = sleep(pause), if is_working => pause = self.processes.remember_steps(),
                 () = reach(kill_time) => self.kill_as_overdue(),
@@ -172,7 +172,7 @@ impl<'a> Job<'a> {
             if terminal.is_lent() {
                 signals.assume_hang_up();
             }
-        } else if self.hung_up.is_some_and(|at| at.elapsed() > SURVIVAL) && !ended_by(&Signal::HUP) {
+        } else if self.hung_up.is_some_and(|at| at.elapsed() > RELOAD_THRESHOLD) && !ended_by(&Signal::HUP) {
             signals.forget_hang_up();
         }
         let received = signals.told_to_end();
@@ -194,12 +194,12 @@ impl<'a> Job<'a> {
     pub(crate) async fn rest_ended(&mut self, signals: &mut Signals) {
         let (Some(UnderHold { hold, .. }), Some(end)) = (self.under, self.end) else { return };
         while hold.is_valid() && !self.processes.have_ended() {
-            if self.killed.is_some_and(|at| at.elapsed() > DYING) {
+            if self.killed.is_some_and(|at| at.elapsed() > SIGKILL_TIMEOUT) {
                 self.note("some processes have survived SIGKILL; releasing although they may still work");
                 break;
             }
             self.processes.tell_the_rest();
-            if !self.told_wait && end.at.elapsed() > LONG {
+            if !self.told_wait && end.at.elapsed() > SLOW_EXIT_THRESHOLD {
                 self.told_wait = true;
                 self.note("the command has ended; holding until its other processes have ended (Ctrl-C kills them)");
             }
@@ -209,7 +209,7 @@ impl<'a> Job<'a> {
                     signal => self.tell(signal),
                 },
                 () = reach(self.kill_time()) => self.kill_as_overdue(),
-                () = sleep(POLL) => {}
+                () = sleep(EXIT_POLL_INTERVAL) => {}
             }
         }
         // Those that the system does not show.
@@ -292,7 +292,7 @@ impl<'a> Job<'a> {
     fn resume(&mut self) {
         self.must_stop = false;
         self.told_stop = false;
-        if self.under.is_none_or(|under| under.hold.deadline().remaining() > KILL) {
+        if self.under.is_none_or(|under| under.hold.deadline().remaining() > KILL_MARGIN) {
             if let Some(terminal) = self.terminal.as_mut().filter(|_| terminal::is_for_command()) {
                 terminal.lend(self.processes.id);
             }
@@ -340,7 +340,7 @@ fn kill_time(kill_after: Option<Duration>, told: Option<Instant>, end: Option<Co
         // As with `timeout`.
         Some(Duration::ZERO) => None,
         Some(time) => told.or(end.map(|end| end.at))?.checked_add(time),
-        None => end.filter(|end| !end.is_supervised).map(|end| end.at + OUTLIVE),
+        None => end.filter(|end| !end.is_supervised).map(|end| end.at + DEFAULT_KILL_AFTER),
     }
 }
 

@@ -23,7 +23,7 @@ use super::launcher;
 const ASKED: &str = "__guard-group";
 
 /// The longest pause between two checks whether killed processes have ended.
-const POLL: Duration = Duration::from_secs(1);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The helper as `tenure` sees it. Dropping this ends it, without a signal to the command.
 pub(crate) struct KillHelper {
@@ -80,7 +80,7 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     let mut pause = Duration::from_micros(250);
     while !descendants.have_ended() {
         thread::sleep(pause);
-        pause = POLL.min(pause * 5 / 4);
+        pause = EXIT_POLL_INTERVAL.min(pause * 5 / 4);
     }
     Some(0)
 }

@@ -16,7 +16,7 @@ use super::held::Hold;
 use super::job::{Job, UnderHold};
 use super::kill_helper::KillHelper;
 use super::signals::Signals;
-use super::watchdog::{Escalation, KILL, Watchdog, WatchdogConfig};
+use super::watchdog::{Escalation, KILL_MARGIN, Watchdog, WatchdogConfig};
 use super::{launcher, lease_lock};
 use crate::failure::{Exit, Failure, LOST, OTHER};
 use crate::options::{HoldOptions, OnRevocation};
@@ -37,7 +37,7 @@ pub(crate) async fn command(
     let ended = watch(session, &hold, options, lease_dir, on_end, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
     if ended.was_lost {
-        match timeout(2 * KILL, hold.lost()).await {
+        match timeout(2 * KILL_MARGIN, hold.lost()).await {
             Ok(loss) => output.hold_aside(HoldEvent::Lost(loss), &hold),
             Err(_) => output.note(format_args!("{}: renewed just after the command was killed", hold.name())),
         }

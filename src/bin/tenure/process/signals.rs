@@ -44,7 +44,7 @@ pub(crate) struct Signals {
 }
 
 /// How much later than the end of the command a signal may be noticed that was sent before it.
-const LATE: Duration = Duration::from_millis(500);
+const SIGNAL_DELAY_LIMIT: Duration = Duration::from_millis(500);
 
 impl Signals {
     /// Listens for the signals in `wanted`, without those that our parent has set to be ignored, as `nohup` does.
@@ -98,7 +98,7 @@ impl Signals {
     /// A service manager signals this process and the command at once, and the command may end before this process
     /// notices. Ctrl-C reaches only one of the two.
     fn was_for_command(&self, signal: Signal) -> bool {
-        signal != Signal::INT && self.command_ended.is_some_and(|at| at.elapsed() < LATE)
+        signal != Signal::INT && self.command_ended.is_some_and(|at| at.elapsed() < SIGNAL_DELAY_LIMIT)
     }
 
     /// The next one. Dropping the future loses nothing.

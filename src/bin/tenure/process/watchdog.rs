@@ -18,10 +18,10 @@ use super::kill_helper::KillHelper;
 use crate::options::OnJeopardy;
 
 /// SIGKILL is sent this long before the deadline, so that the processes have ended when the next holder starts.
-pub(crate) const KILL: Duration = Duration::from_millis(500);
+pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(500);
 
 /// The longest sleep, because timers stop while the machine sleeps.
-const NAP: Duration = Duration::from_millis(250);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The strongest signal that the command got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +81,7 @@ impl WatchdogConfig {
             if told != Some(deadline) {
                 told = Some(deadline);
                 // Later than the watchdog itself, which may hear of a renewal in the last moment.
-                self.kill_helper.allow(self.processes.id, remaining.saturating_sub(KILL / 2));
+                self.kill_helper.allow(self.processes.id, remaining.saturating_sub(KILL_MARGIN / 2));
             }
             let due = due(remaining, self.ttl, self.on_jeopardy);
             match due {
@@ -108,7 +108,7 @@ pub(crate) fn ask(ttl: Duration) -> Duration {
 
 /// Returns what must have been done when this much time remains.
 fn due(remaining: Duration, ttl: Duration, on_jeopardy: OnJeopardy) -> Escalation {
-    if remaining <= KILL {
+    if remaining <= KILL_MARGIN {
         Escalation::Killed
     } else if remaining <= ask(ttl) && on_jeopardy == OnJeopardy::Term {
         Escalation::Asked
@@ -119,8 +119,10 @@ fn due(remaining: Duration, ttl: Duration, on_jeopardy: OnJeopardy) -> Escalatio
 
 /// Returns the time until the next escalation can be due.
 fn nap(remaining: Duration, ttl: Duration) -> Duration {
-    let next = if remaining > ask(ttl) { ask(ttl) } else { KILL };
-    remaining.checked_sub(next).map_or(NAP, |until| until.clamp(Duration::from_millis(1), NAP))
+    let next = if remaining > ask(ttl) { ask(ttl) } else { KILL_MARGIN };
+    remaining
+        .checked_sub(next)
+        .map_or(CLOCK_CHECK_INTERVAL, |until| until.clamp(Duration::from_millis(1), CLOCK_CHECK_INTERVAL))
 }
 
 #[cfg(test)]
@@ -146,7 +148,7 @@ mod tests {
     #[test]
     fn the_shortest_ttl_leaves_time_before_and_between() {
         let ask = ask(MIN_TTL_OF_COMMAND);
-        assert!(ask < MIN_TTL_OF_COMMAND / 2 && ask >= KILL + Duration::from_millis(250));
+        assert!(ask < MIN_TTL_OF_COMMAND / 2 && ask >= KILL_MARGIN + Duration::from_millis(250));
     }
 
     #[test]
@@ -154,8 +156,8 @@ mod tests {
         for millis in 0..9_800 {
             let remaining = Duration::from_millis(millis);
             let nap = nap(remaining, TTL);
-            assert!(!nap.is_zero() && nap <= NAP);
-            for mark in [ask(TTL), KILL] {
+            assert!(!nap.is_zero() && nap <= CLOCK_CHECK_INTERVAL);
+            for mark in [ask(TTL), KILL_MARGIN] {
                 assert!(remaining <= mark || remaining - nap.min(remaining) >= mark, "{remaining:?}");
             }
         }

@@ -100,7 +100,7 @@ fn a_key_whose_holder_has_released_is_checked_later() {
     sealed.release(5);
     receive(&waiter);
     assert!(waiter.tidy().is_empty());
-    waiter.lock().handed_over[0].0 -= OVERDUE;
+    waiter.lock().handed_over[0].0 -= DELETION_TIMEOUT;
     assert_eq!(waiter.tidy(), [(key(), 5)]);
     assert!(waiter.tidy().is_empty());
 }

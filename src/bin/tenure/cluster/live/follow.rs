@@ -13,7 +13,7 @@ use crate::options::Scope;
 
 /// If the watch is silent for so long, it may wait for revisions that etcd has had before its history was rewound: a
 /// proxy keeps a watch open over that.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// The pauses before the next try.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
@@ -74,7 +74,7 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         let (response, essential) = tokio::select! {
             response = queues.message() => (response, true),
             response = next(&mut sessions) => (response, false),
-            () = sleep(SILENCE) => match check_history(reader, prefix, known).await {
+            () = sleep(SILENT_WATCH_THRESHOLD) => match check_history(reader, prefix, known).await {
                 Ok(()) => continue,
                 Err(why) => return why,
             },
@@ -99,7 +99,7 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
 
 /// Returns why the watch has to begin again, unless etcd shows that it has reached the revision `known`.
 async fn check_history(reader: &Reader, prefix: &str, known: i64) -> Result<(), String> {
-    let Ok(answer) = timeout(SILENCE, reader.revision(prefix)).await else {
+    let Ok(answer) = timeout(SILENT_WATCH_THRESHOLD, reader.revision(prefix)).await else {
         return Err(format!("etcd at {}: no answer", reader.endpoints.join(", ")));
     };
     let reached = answer.map_err(|failure| failure.message)?;

@@ -16,7 +16,7 @@ use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
-pub(crate) const WINDOW: Duration = Duration::from_secs(5);
+pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(5);
 
 /// How often to ask for the remaining time of a lease.
 const LEASE_AGE: Duration = Duration::from_secs(1);
@@ -48,12 +48,12 @@ pub(crate) struct Name {
     pub(crate) kind: &'static str,
     /// How many holds began since the name is followed.
     pub(crate) total: u64,
-    /// When holds began, of the last [`WINDOW`].
+    /// When holds began, of the last [`RATE_WINDOW`].
     handoffs: VecDeque<Instant>,
 }
 
 impl Name {
-    /// How many in the last [`WINDOW`].
+    /// How many in the last [`RATE_WINDOW`].
     pub(crate) fn handoffs(&self) -> usize {
         self.handoffs.len()
     }
@@ -138,7 +138,7 @@ impl<'a> Listed<'a> {
         self.names.iter().map(|name| name.queue.waiting()).sum()
     }
 
-    /// How many hand-offs there were in the last [`WINDOW`].
+    /// How many hand-offs there were in the last [`RATE_WINDOW`].
     pub(crate) fn handoffs(&self) -> usize {
         self.names.iter().map(|name| name.handoffs()).sum()
     }
@@ -260,7 +260,7 @@ impl Model {
     pub(crate) fn tick(&mut self, now: Instant) {
         self.now = now;
         self.names.retain(|_, name| {
-            while name.handoffs.front().is_some_and(|at| now.duration_since(*at) > WINDOW) {
+            while name.handoffs.front().is_some_and(|at| now.duration_since(*at) > RATE_WINDOW) {
                 name.handoffs.pop_front();
             }
             !name.queue.places().is_empty() || !name.handoffs.is_empty()
@@ -322,10 +322,10 @@ impl Model {
         lines.into_iter().map(in_order).collect()
     }
 
-    /// Converts a number of hand-offs in the last [`WINDOW`] to hand-offs per second.
+    /// Converts a number of hand-offs in the last [`RATE_WINDOW`] to hand-offs per second.
     pub(crate) fn rate(&self, handoffs: usize) -> f64 {
         // Less than a second is too short to tell a rate.
-        let counted = self.now.duration_since(self.begun).clamp(Duration::from_secs(1), WINDOW);
+        let counted = self.now.duration_since(self.begun).clamp(Duration::from_secs(1), RATE_WINDOW);
         handoffs as f64 / counted.as_secs_f64()
     }
 

@@ -30,7 +30,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Changes are sent to a page at most this often.
-const PACE: Duration = Duration::from_millis(500);
+const PAGE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A question to the task that has the model.
 pub(super) enum Question {
@@ -143,7 +143,7 @@ async fn events(State(pages): State<Pages>) -> Sse<impl Stream<Item = Result<Eve
     let last: Option<Arc<Shown>> = None;
     let changes = unfold((pages, last), async |(mut pages, last)| {
         if last.is_some() {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(PAGE_UPDATE_INTERVAL).await;
             pages.shown.changed().await.ok()?;
         }
         let now = pages.shown.borrow_and_update().clone();

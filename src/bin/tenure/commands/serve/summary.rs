@@ -12,7 +12,7 @@ use crate::cluster::pools::POOL;
 use crate::cluster::queues::{PARTITION, Place};
 
 /// How long hand-offs are counted for one point of a name's line, and how many points it has: five minutes.
-const POINT: Duration = Duration::from_secs(5);
+const POINT_INTERVAL: Duration = Duration::from_secs(5);
 const POINTS: usize = 60;
 
 /// How many holders of a name are listed by their identity.
@@ -23,17 +23,17 @@ const HOLDS: usize = 20;
 const HOLDS_AT_LEAST: usize = 3;
 
 /// For how long the holds of a name are remembered that nobody holds or waits for, and of how many such names.
-const REMEMBERED: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const HOLD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const FORMER_NAMES: usize = 10_000;
 
 /// A hold that is shorter is never reported as long.
-const SHORT: Duration = Duration::from_secs(10);
+const LONG_HOLD_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// A queue with fewer waiters is never reported as growing.
 const FEW: usize = 10;
 
 /// etcd rounds the remaining time of a lease down to whole seconds.
-const ROUNDING: Duration = Duration::from_secs(1);
+const TTL_ROUNDING: Duration = Duration::from_secs(1);
 
 /// Of how many jobs that have not run for long the last success is shown.
 const FORMER_JOBS: usize = 100;
@@ -138,7 +138,7 @@ impl Past {
         self.waiting.clear();
         self.handoffs.clear();
         self.counted = 0;
-        !self.holds.is_empty() && now.duration_since(gone).is_ok_and(|age| age < REMEMBERED)
+        !self.holds.is_empty() && now.duration_since(gone).is_ok_and(|age| age < HOLD_RETENTION)
     }
 }
 
@@ -223,7 +223,8 @@ impl Summary {
 
     /// Adds a point to every name's line, when it is time.
     fn count(&mut self, listed: &[Listed<'_>], now: SystemTime) {
-        let due = self.counted_at.is_none_or(|last| now.duration_since(last).is_ok_and(|passed| passed >= POINT));
+        let due =
+            self.counted_at.is_none_or(|last| now.duration_since(last).is_ok_and(|passed| passed >= POINT_INTERVAL));
         if !due {
             return;
         }
@@ -290,7 +291,7 @@ impl Summary {
             && let Some(longest) = past.holds.iter().max()
         {
             let age = Duration::from_secs(seconds(now).saturating_sub(held.since));
-            if age > SHORT.max(3 * *longest) {
+            if age > LONG_HOLD_THRESHOLD.max(3 * *longest) {
                 let (age, longest) = (age.as_secs(), longest.as_secs());
                 find(format!("held for {age} s; the longest of the last holds took {longest} s"));
             }
@@ -303,8 +304,8 @@ impl Summary {
         // Each number of a pool is a lock of its own.
         let holders = listed.holders().take(if row.kind == POOL { usize::MAX } else { 1 });
         let mut leases = holders.filter_map(|holder| model.lease(holder.waiter.lease()));
-        if let Some((_, remaining)) = leases.find(|(granted, remaining)| *remaining + ROUNDING <= *granted / 4) {
-            let seconds = (remaining + ROUNDING).as_secs();
+        if let Some((_, remaining)) = leases.find(|(granted, remaining)| *remaining + TTL_ROUNDING <= *granted / 4) {
+            let seconds = (remaining + TTL_ROUNDING).as_secs();
             find(format!("the holder's lease expires in less than {seconds} s unless it is renewed"));
         }
     }

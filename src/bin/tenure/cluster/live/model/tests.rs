@@ -51,7 +51,7 @@ fn rate(model: &Model, name: &str) -> f64 {
 
 /// After the counting has become exact.
 fn later(model: &Model) -> Instant {
-    model.begun + WINDOW
+    model.begun + RATE_WINDOW
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_hand_off_moves_the_hold_to_the_next_and_is_counted() {
     assert_eq!(model.names["jobs/a"].queue.waiting(), 1);
     model.apply(&[gone("jobs/a/1-0", 7)]);
     assert_eq!(holders(&model, "jobs/a"), ["two"]);
-    assert_eq!(rate(&model, "jobs/a"), 2.0 / WINDOW.as_secs_f64());
+    assert_eq!(rate(&model, "jobs/a"), 2.0 / RATE_WINDOW.as_secs_f64());
     assert_eq!(model.revision, 7);
     let since = model.names["jobs/a"].queue.places()[0].waiter.since();
     assert_eq!(since, SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(1_700_000_000)));
@@ -76,7 +76,7 @@ fn a_waiter_that_gives_up_is_no_hand_off() {
     model.tick(later(&model));
     model.apply(&[put("a/1-0", "", 5), put("a/2-0", "", 6), gone("a/2-0", 7)]);
     assert_eq!((holders(&model, "a").len(), model.names["a"].queue.waiting()), (1, 0));
-    assert_eq!(rate(&model, "a"), 1.0 / WINDOW.as_secs_f64());
+    assert_eq!(rate(&model, "a"), 1.0 / RATE_WINDOW.as_secs_f64());
 }
 
 /// A lease that ends takes all of its keys at one revision: those between do not hold for a moment.
@@ -86,7 +86,7 @@ fn what_happens_at_one_revision_happens_at_once() {
     model.tick(later(&model));
     model.apply(&[put("a/1-0", "", 5), put("a/1-1", "", 6), put("a/2-0", "", 7)]);
     model.apply(&[gone("a/1-0", 8), gone("a/1-1", 8)]);
-    assert_eq!(rate(&model, "a"), 2.0 / WINDOW.as_secs_f64());
+    assert_eq!(rate(&model, "a"), 2.0 / RATE_WINDOW.as_secs_f64());
 }
 
 #[test]
@@ -165,9 +165,9 @@ fn a_name_is_shown_for_a_while_after_its_last_holder() {
     let begun = later(&model);
     model.tick(begun);
     model.apply(&[put("a/1-0", "", 5), gone("a/1-0", 6)]);
-    model.tick(begun + WINDOW);
+    model.tick(begun + RATE_WINDOW);
     assert_eq!((names(&model), holders(&model, "a").len()), (vec!["a"], 0));
-    model.tick(begun + WINDOW + Duration::from_millis(1));
+    model.tick(begun + RATE_WINDOW + Duration::from_millis(1));
     assert!(names(&model).is_empty() && !model.names.contains_key("a"));
 }
 
