@@ -36,7 +36,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use self::line::Absence;
-use self::messages::{EngineConfig, HandOff, Notice, Output, PlaceId, Reply, Request, Wish};
+use self::messages::{EngineConfig, HandOff, LockRequest, Notice, Output, PlaceId, Reply, Request};
 use self::queue::{Context, Queue};
 use self::retry_tokens::{RetryKind, RetryTokens};
 use crate::name::{Key, KeyNumbers, Revision};
@@ -80,13 +80,17 @@ impl Engine {
     }
 
     /// Takes a new place. `fill` gets the name of its key, and returns its value and a revision that etcd has reached.
-    pub(crate) fn acquire(&mut self, wish: &Wish, fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision)) -> (PlaceId, Key) {
-        let prefix = wish.name.prefix().as_bytes();
+    pub(crate) fn acquire(
+        &mut self,
+        lock_request: &LockRequest,
+        fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision),
+    ) -> (PlaceId, Key) {
+        let prefix = lock_request.name.prefix().as_bytes();
         if !self.queues.contains_key(prefix) {
-            let queue = Queue::new(wish.name.clone(), &self.context.config);
+            let queue = Queue::new(lock_request.name.clone(), &self.context.config);
             self.queues.insert(queue.prefix.clone(), queue);
         }
-        self.report(prefix, |queue, context| queue.acquire(context, wish, fill)).expect("the queue exists")
+        self.report(prefix, |queue, context| queue.acquire(context, lock_request, fill)).expect("the queue exists")
     }
 
     /// Ends a hold or a wait, and deletes its key. Does nothing if the place has ended.

@@ -259,7 +259,7 @@ impl Error {
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Etcd { .. } => self.may_pass() && !self.status().is_some_and(shows_wrong_setting),
+            Self::Etcd { .. } => self.is_retryable() && !self.status().is_some_and(shows_wrong_setting),
             Self::Unknown | Self::NotACandidate { .. } | Self::CannotBeAsked { .. } => true,
             Self::KeyTaken { lease, .. } => *lease != 0,
             Self::Lost(Loss::Expired | Loss::Revoked | Loss::Deleted | Loss::Rewound) => true,
@@ -282,14 +282,14 @@ impl Error {
     }
 
     /// A failure in words of ours, or in those of etcd where it has no code for them.
-    pub(crate) fn told(code: Code, message: &str) -> Self {
+    pub(crate) fn from_message(code: Code, message: &str) -> Self {
         Self::Etcd { code: code.into(), source: message.into(), message: format!("{SOMEWHERE}{}", printable(message)) }
     }
 
     /// etcd has cancelled the watch of `key` for this `reason`, a missing permission.
     pub(crate) fn denied_watch(reason: &str, key: &[u8]) -> Self {
         let key = String::from_utf8_lossy(key);
-        Self::told(Code::PermissionDenied, &format!("{reason} (asked to watch {key:?})"))
+        Self::from_message(Code::PermissionDenied, &format!("{reason} (asked to watch {key:?})"))
     }
 
     /// Returns the error of etcd-client, if there is one. Decisions read this, never the text for people.
@@ -323,9 +323,9 @@ impl Error {
 
     /// Returns whether etcd cannot be reached, is overloaded, has no space or has just made all tokens invalid. A wrong
     /// certificate counts, since its file can be replaced.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         match self.cause() {
-            Some(cause) => status::may_pass(cause),
+            Some(cause) => status::is_retryable(cause),
             None => {
                 matches!(self, Self::Unknown)
                     || matches!(self.code(), Some(Code::Unavailable | Code::ResourceExhausted))
@@ -349,11 +349,11 @@ impl Error {
     }
 
     /// The same refusal, for another caller.
-    pub(crate) fn again(&self) -> Self {
+    pub(crate) fn duplicate(&self) -> Self {
         let Self::Etcd { code, message, .. } = self else { return Self::Unknown };
         let source = match self.status() {
             Some(status) => etcd_client::Error::GRpcStatus(status.clone()).into(),
-            None if self.cause().is_some() && self.may_pass() => {
+            None if self.cause().is_some() && self.is_retryable() => {
                 etcd_client::Error::IoError(std::io::Error::other(message.clone())).into()
             }
             None => message.as_str().into(),

@@ -115,7 +115,7 @@ impl Guard {
     pub fn key(&self) -> &str {
         // After the release this counts nothing, and the way of the hand-off is decided.
         self.hold.begin_write();
-        if self.hold.was_handed_over() { self.hold.place.wish.name.prefix() } else { self.key_without_effect() }
+        if self.hold.was_handed_over() { self.hold.place.lock_request.name.prefix() } else { self.key_without_effect() }
     }
 
     /// Returns the key, and lets the lock pass on before the key is deleted. Only for this crate and its command, and
@@ -129,7 +129,7 @@ impl Guard {
     /// Returns the name of the lock, without the session's namespace.
     #[must_use]
     pub fn name(&self) -> &str {
-        self.hold.place.wish.name.as_str()
+        self.hold.place.lock_request.name.as_str()
     }
 
     /// Returns the id of the lease to which the key is attached.

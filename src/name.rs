@@ -55,10 +55,10 @@ impl Name {
         &self.prefix[..self.prefix.len() - self.name.len() - 1]
     }
 
-    /// Where keys lie that say something about the queue, and are in no queue: `room` says what, such as
+    /// Where keys lie that say something about the queue, and are in no queue: `topic` says what, such as
     /// `revoke` or `once`.
-    pub(crate) fn beside(&self, room: &str) -> String {
-        format!("{}{RESERVED}{room}/{}/", self.namespace(), self.name)
+    pub(crate) fn beside(&self, topic: &str) -> String {
+        format!("{}{RESERVED}{topic}/{}/", self.namespace(), self.name)
     }
 
     /// The first key after every key of the queue.

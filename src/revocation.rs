@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use self::requested::{ROOM, RevocationMessage};
+use self::requested::{REQUESTS, RevocationMessage};
 pub use self::requested::{Revocation, RevocationRequested};
 use crate::election::{self, Election};
 use crate::error::Result;
@@ -221,7 +221,7 @@ impl QueueHandle {
         let tokens = holders.iter().map(KeyValue::create_revision).collect();
         let request =
             serde_json::to_vec(&RevocationMessage { revocation, tokens }).expect("strings and numbers are JSON");
-        let note = OwnKey::message(&core, lease, name.beside(ROOM));
+        let note = OwnKey::message(&core, lease, name.beside(REQUESTS));
         note.write_soon(request).await?;
 
         let replaced = CancellationToken::new();

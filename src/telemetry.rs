@@ -70,8 +70,8 @@ impl Waiting {
 
     /// Reports that the place was lost and queues again.
     pub(crate) fn again(&self, name: &str, lost: i64, lease: i64) {
-        let told = "a place in the queue was lost, and is taken again at the back";
-        tracing::warn!(parent: &self.span, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{told}");
+        let message = "a place in the queue was lost, and is taken again at the back";
+        tracing::warn!(parent: &self.span, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{message}");
         #[cfg(feature = "metrics")]
         metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1);
     }

@@ -43,7 +43,7 @@ impl Requests {
             }
         }
         if found.len() != keys.len() {
-            return Err(Error::told(Code::Unknown, "the reply to a transaction is incomplete"));
+            return Err(Error::from_message(Code::Unknown, "the reply to a transaction is incomplete"));
         }
         Ok(found)
     }

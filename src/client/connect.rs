@@ -189,7 +189,7 @@ pub(crate) async fn log_in(
 
 /// Waits for the addresses of the endpoints. The search for a member reports a name that has none.
 async fn look_up(transport: &Transport, names: &str, patience: Patience) -> Result<()> {
-    let failed = |reason: &str| Error::told(Code::Unavailable, reason).at(names);
+    let failed = |reason: &str| Error::from_message(Code::Unavailable, reason).at(names);
     let opening = Opening::begin(names, patience.limit);
     opening.failed(&failed("the DNS look-up takes long"));
     // In whole seconds, since the error names the limit.
@@ -199,5 +199,5 @@ async fn look_up(transport: &Transport, names: &str, patience: Patience) -> Resu
 }
 
 pub(crate) fn no_answer(limit: Duration) -> Error {
-    Error::told(Code::Unavailable, &format!("no answer within {limit:?}"))
+    Error::from_message(Code::Unavailable, &format!("no answer within {limit:?}"))
 }

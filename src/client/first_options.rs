@@ -22,8 +22,9 @@ pub(super) async fn read(
     names: &str,
     patience: Patience,
 ) -> Result<ConnectOptions> {
-    let unread =
-        |why: &str| Error::told(Code::Unavailable, &format!("cannot read the connect options: {why}")).at(names);
+    let unread = |why: &str| {
+        Error::from_message(Code::Unavailable, &format!("cannot read the connect options: {why}")).at(names)
+    };
     let begun = patience.next_step();
     let mut delays = backoff::delays();
     let opening = Opening::begin(names, patience.limit);

@@ -162,7 +162,7 @@ impl Requests {
     pub(crate) async fn log_in(&self) -> Result<bool> {
         // The timer is the caller's own: the runtime of another one may shut down.
         match timeout(self.call_limit, self.login()).await {
-            Ok(answer) => answer.map_err(|refusal| refusal.again()),
+            Ok(answer) => answer.map_err(|refusal| refusal.duplicate()),
             Err(_) => Ok(false),
         }
     }

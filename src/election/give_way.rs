@@ -167,7 +167,9 @@ impl Candidacy {
                     // An answer that cannot be written is none.
                     let _ = self.said.insert(said).note.write_soon(answer).await;
                 }
-                TransferStage::Commit if agreed => self.next = Some(Claim::new(queue.session(), place.wish.clone())),
+                TransferStage::Commit if agreed => {
+                    self.next = Some(Claim::new(queue.session(), place.lock_request.clone()))
+                }
                 TransferStage::Prepare | TransferStage::Commit => {}
             }
         }
@@ -203,7 +205,7 @@ mod tests {
             let session = etcd.session(Duration::from_secs(60)).await.unwrap();
             let term = session.election("e").campaign("").await.unwrap();
             let queue = QueueHandle::new(&session, "e");
-            let claim = Claim::new(&session, term.place().wish.clone());
+            let claim = Claim::new(&session, term.place().lock_request.clone());
             Self { etcd, client, queue, claim, candidacy: Candidacy::default(), _term: term }
         }
 
@@ -213,12 +215,12 @@ mod tests {
                 self.client.put("other", "", None).await.unwrap();
             }
             let request =
-                TransferRequest { to: "heir".into(), asked: (0..100).collect(), stage: TransferStage::Prepare };
+                TransferRequest { to: "successor".into(), asked: (0..100).collect(), stage: TransferStage::Prepare };
             self.client.put("~session/transfer/e/0-0", to_bytes(&request), None).await.unwrap();
         }
 
         async fn ask_in_former_words(&mut self) {
-            let request = r#"{"to":"heir","asked":[1,2,3,4,5,6,7,8,9],"stage":"asked","repeats":true}"#;
+            let request = r#"{"to":"successor","asked":[1,2,3,4,5,6,7,8,9],"stage":"asked","repeats":true}"#;
             self.client.put("~session/transfer/e/0-0", request, None).await.unwrap();
         }
 

@@ -223,7 +223,7 @@ impl Observer {
                     Err(error) => return Break::from(CallError::Etcd(error)),
                 },
                 permit = consumer.reserve(), if self.behind => {
-                    if let (Ok(permit), Some(present)) = (permit, self.state.told.clone()) {
+                    if let (Ok(permit), Some(present)) = (permit, self.state.reported.clone()) {
                         permit.send(Ok(present));
                     }
                     self.behind = false;

@@ -31,7 +31,7 @@ use crate::transport::warnings::LoggedCauses;
 use etcd_client::{GetOptions, KeyValue};
 
 /// Where the announcements lie, beside the queue.
-const ROOM: &str = "priority";
+const ANNOUNCEMENTS: &str = "priority";
 
 /// Where the ranks lie. They have the form of announcements.
 const RANKS: &str = "rank";
@@ -105,7 +105,7 @@ impl Preference {
         while self.priority > 0
             && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
         {
-            let key = OwnKey::message(core, &lease, name.beside(ROOM));
+            let key = OwnKey::message(core, &lease, name.beside(ANNOUNCEMENTS));
             let announcing = async {
                 sleep(probation).await;
                 self.publish(queue, &key).await
@@ -158,7 +158,7 @@ impl Preference {
     async fn make_way(self, queue: &QueueHandle, term: &Leadership) -> Result<()> {
         let core = queue.session().core();
         let name = queue.name()?;
-        let prefix = name.beside(ROOM);
+        let prefix = name.beside(ANNOUNCEMENTS);
         let mut announcements = ListWatch::over_prefix(core, prefix.clone());
         let mut delays = backoff::delays_up_to(queue.session().ttl());
         loop {
@@ -169,8 +169,8 @@ impl Preference {
             }
             let mut keys = behind(queue, term).await?;
             keys.retain(|kv| better.contains_key(&lease_of(kv)));
-            if let Some(heir) = choose(queue, term, keys, &better).await? {
-                let to = &*printable(heir.identity());
+            if let Some(successor) = choose(queue, term, keys, &better).await? {
+                let to = &*printable(successor.identity());
                 tracing::info!(name = queue.as_str(), to, "the leader hands over to a higher priority");
                 return Ok(());
             }
@@ -201,7 +201,7 @@ pub(super) async fn prepare_resignation(queue: &QueueHandle, term: &Leadership) 
 
 async fn choose_best(queue: &QueueHandle, term: &Leadership) -> Result<()> {
     // Earlier releases state no rank.
-    let (mut stated, ranks) = tokio::try_join!(read(queue, ROOM), read(queue, RANKS))?;
+    let (mut stated, ranks) = tokio::try_join!(read(queue, ANNOUNCEMENTS), read(queue, RANKS))?;
     stated.extend(ranks);
     if stated.is_empty() {
         return Ok(());
@@ -210,8 +210,8 @@ async fn choose_best(queue: &QueueHandle, term: &Leadership) -> Result<()> {
     let priority = |kv: &KeyValue| stated.get(&lease_of(kv)).copied().unwrap_or(0);
     let next = keys.first().map_or(0, priority);
     keys.retain(|kv| priority(kv) > next);
-    if let Some(heir) = choose(queue, term, keys, &stated).await? {
-        let to = &*printable(heir.identity());
+    if let Some(successor) = choose(queue, term, keys, &stated).await? {
+        let to = &*printable(successor.identity());
         tracing::info!(name = queue.as_str(), to, "the leader resigns for the best candidate");
     }
     Ok(())
@@ -233,18 +233,18 @@ async fn choose(
 ) -> Result<Option<Waiter>> {
     keys.sort_by_key(|kv| Reverse(priorities.get(&lease_of(kv))));
     let mut outcome = Ok(None);
-    for (heir, _) in queries::candidates(queue.session().core(), &*queue.name()?, &keys).await? {
-        match term.clear_the_way_for(&heir).await {
-            Ok(()) => return Ok(Some(heir)),
+    for (successor, _) in queries::candidates(queue.session().core(), &*queue.name()?, &keys).await? {
+        match term.clear_the_way_for(&successor).await {
+            Ok(()) => return Ok(Some(successor)),
             Err(error) => outcome = Err(error),
         }
     }
     outcome
 }
 
-/// Reads the priorities in `room`.
-async fn read(queue: &QueueHandle, room: &str) -> Result<HashMap<i64, u32>> {
-    let prefix = &*queue.name()?.beside(room);
+/// Reads the priorities in `topic`.
+async fn read(queue: &QueueHandle, topic: &str) -> Result<HashMap<i64, u32>> {
+    let prefix = &*queue.name()?.beside(topic);
     let all = &GetOptions::new().with_prefix();
     let found = queue.session().core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await }).await?;
     Ok(priorities(prefix, found.kvs()))

@@ -73,21 +73,24 @@ impl Leadership {
         if !self.is_valid() {
             return Err(self.lost().await.into());
         }
-        let (heir, _requests) = tokio::select! {
+        let (successor, _requests) = tokio::select! {
             biased;
             () = self.ended() => return Err(self.lost().await.into()),
             clear = transfer.clear_the_way() => clear?,
         };
-        let to = &*printable(heir.identity());
+        let to = &*printable(successor.identity());
         tracing::info!(name = self.name(), token = %self.token(), to, "the leadership is handed over");
-        transfer.go(heir).await
+        transfer.go(successor).await
     }
 
-    /// Makes `heir` the next in the queue, if it answers. The term goes on.
-    pub(super) async fn clear_the_way_for(&self, heir: &Waiter) -> Result<()> {
+    /// Makes `successor` the next in the queue, if it answers. The term goes on.
+    pub(super) async fn clear_the_way_for(&self, successor: &Waiter) -> Result<()> {
         let _alone = self.transferring.lock().await;
         let queue = QueueHandle::new(self.session(), self.name());
-        Transfer { term: self, queue, to: heir.identity(), preferred: Some(heir) }.clear_the_way().await.map(drop)
+        Transfer { term: self, queue, to: successor.identity(), preferred: Some(successor) }
+            .clear_the_way()
+            .await
+            .map(drop)
     }
 }
 
@@ -101,10 +104,10 @@ struct Transfer<'a> {
 
 /// The outcome of the transaction in which the leader resigns.
 enum Gone {
-    /// For its heir.
+    /// For its successor.
     Over,
-    /// The heir was gone before.
-    NoHeir,
+    /// The successor was gone before.
+    NoSuccessor,
     /// So was the leader.
     Before,
     Unheard(Error),
@@ -113,12 +116,12 @@ enum Gone {
 impl Transfer<'_> {
     /// Returns the successor when no candidate is left before it, and the request to the others, if there was one.
     async fn clear_the_way(&self) -> Result<(Waiter, Option<OwnKey>)> {
-        let (heir, between) = self.heir().await?;
+        let (successor, between) = self.successor().await?;
         if let Some((other, _)) = between.iter().find(|(_, owner)| *owner == Owner::Other) {
             return Err(cannot_be_asked(other));
         }
         if between.is_empty() && self.preferred.is_none() {
-            return Ok((heir, None));
+            return Ok((successor, None));
         }
         let core = self.queue.session().core();
         let name = self.queue.name()?;
@@ -133,7 +136,7 @@ impl Transfer<'_> {
         let request = write(TransferStage::Prepare).await?;
         self.hear(request, &asked).await?;
         // Nobody moves for one that is gone.
-        self.heir_stands(&heir).await?;
+        self.successor_stands(&successor).await?;
         write(TransferStage::Commit).await?;
         let moved = timeout(self.limit(), wait_deleted(core, between.iter().map(key).collect())).await;
         if moved.is_err() {
@@ -143,12 +146,12 @@ impl Transfer<'_> {
                 return Err(cannot_be_asked(stays));
             }
         }
-        self.heir_stands(&heir).await?;
-        Ok((heir, Some(note)))
+        self.successor_stands(&successor).await?;
+        Ok((successor, Some(note)))
     }
 
     /// Returns the named candidate, and the candidates before it.
-    async fn heir(&self) -> Result<(Waiter, Vec<(Waiter, Owner)>)> {
+    async fn successor(&self) -> Result<(Waiter, Vec<(Waiter, Owner)>)> {
         let core = self.queue.session().core();
         let name = self.queue.name()?;
         let mut candidates = queries::candidates(core, &name, &self.queue.list(Read::Keys).await?).await?;
@@ -158,18 +161,18 @@ impl Transfer<'_> {
         }
         candidates.remove(0);
         let named = candidates.iter().position(|(candidate, _)| match self.preferred {
-            Some(heir) => candidate.token() == heir.token(),
+            Some(successor) => candidate.token() == successor.token(),
             None => candidate.identity() == self.to,
         });
         let named = named.ok_or_else(|| self.not_a_candidate())?;
-        let (heir, _) = candidates.swap_remove(named);
+        let (successor, _) = candidates.swap_remove(named);
         candidates.truncate(named);
-        Ok((heir, candidates))
+        Ok((successor, candidates))
     }
 
-    async fn heir_stands(&self, heir: &Waiter) -> Result<()> {
+    async fn successor_stands(&self, successor: &Waiter) -> Result<()> {
         let queue = self.queue.list(Read::Keys).await?;
-        let stands = queue.iter().any(|kv| kv.create_revision() == heir.token().0);
+        let stands = queue.iter().any(|kv| kv.create_revision() == successor.token().0);
         if stands { Ok(()) } else { Err(self.not_a_candidate()) }
     }
 
@@ -209,10 +212,11 @@ impl Transfer<'_> {
     }
 
     /// Resigns, if the successor's key still exists. A task completes the request.
-    async fn go(&self, heir: Waiter) -> Result<()> {
+    async fn go(&self, successor: Waiter) -> Result<()> {
         let core = self.term.session().core();
         let place = self.term.place().clone();
-        let leave = Leave { core: core.clone(), own: (place.key.clone(), self.term.token().0), heir: key(&heir) };
+        let leave =
+            Leave { core: core.clone(), own: (place.key.clone(), self.term.token().0), successor: key(&successor) };
         let (done, outcome) = oneshot::channel();
         let ending = Ending::of(self.term);
         place.resigns(Resignation::Sent);
@@ -230,7 +234,7 @@ impl Transfer<'_> {
                     leave.core.miss_key(&place);
                     place.resigns(Resignation::None);
                 }
-                Gone::NoHeir | Gone::Unheard(_) => {
+                Gone::NoSuccessor | Gone::Unheard(_) => {
                     place.resigns(Resignation::Done);
                     ending.abandon();
                 }
@@ -239,7 +243,7 @@ impl Transfer<'_> {
         });
         match outcome.await {
             Ok(Gone::Over) => Ok(()),
-            Ok(Gone::NoHeir) => Err(self.not_a_candidate()),
+            Ok(Gone::NoSuccessor) => Err(self.not_a_candidate()),
             Ok(Gone::Unheard(error)) => Err(error),
             Ok(Gone::Before) | Err(_) => Err(self.term.why_gone().await.into()),
         }
@@ -259,7 +263,7 @@ fn cannot_be_asked(candidate: &Waiter) -> Error {
 struct Leave {
     core: Arc<Core>,
     own: (Key, Revision),
-    heir: (Key, Revision),
+    successor: (Key, Revision),
 }
 
 impl Leave {
@@ -267,9 +271,9 @@ impl Leave {
         let stands =
             |(key, created): &(Key, Revision)| Compare::create_revision(key.to_vec(), CompareOp::Equal, *created);
         let get = |(key, _): &(Key, Revision)| TxnOp::get(key.to_vec(), Some(GetOptions::new().with_keys_only()));
-        let conditions = [stands(&self.own), stands(&self.heir)];
+        let conditions = [stands(&self.own), stands(&self.successor)];
         let delete = TxnOp::delete(self.own.0.to_vec(), None);
-        let txn = Txn::new().when(conditions).and_then([delete]).or_else([get(&self.own), get(&self.heir)]);
+        let txn = Txn::new().when(conditions).and_then([delete]).or_else([get(&self.own), get(&self.successor)]);
         let mut delays = backoff::delays();
         let mut unsure = false;
         loop {
@@ -283,10 +287,10 @@ impl Leave {
                     };
                     let responses = reply.op_responses();
                     return match found(&self.own, responses.first()) {
-                        true => Gone::NoHeir,
+                        true => Gone::NoSuccessor,
                         // By an earlier request, unheard.
-                        false if unsure && found(&self.heir, responses.get(1)) => Gone::Over,
-                        // Or before it, and the heir has gone since or has not: nobody can tell.
+                        false if unsure && found(&self.successor, responses.get(1)) => Gone::Over,
+                        // Or before it, and the successor has gone since or has not: nobody can tell.
                         false if unsure => Gone::Unheard(Error::Unknown),
                         false => Gone::Before,
                     };

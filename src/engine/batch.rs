@@ -135,9 +135,9 @@ impl Batch {
     /// Returns what a failure of the call means for the requests.
     pub(crate) fn fail(&self, failure: Failure) -> BatchReply {
         // If its database is full, etcd before 3.5.7 refuses every transaction. It still deletes single keys.
-        let may_pass_alone = failure == Failure::Never || failure == Failure::Full && self.deletes();
+        let is_retryable_alone = failure == Failure::Never || failure == Failure::Full && self.deletes();
         let each = |reply: &dyn Fn() -> Reply| BatchReply::Each(self.requests.iter().map(|_| reply()).collect());
-        if !may_pass_alone || self.requests.len() == 1 {
+        if !is_retryable_alone || self.requests.len() == 1 {
             return each(&|| Reply::Failed(failure));
         }
         if self.tries() { each(&|| Reply::Declined(Vec::new())) } else { BatchReply::Split }

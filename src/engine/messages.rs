@@ -57,7 +57,7 @@ impl Limits {
 
 /// What a caller asks for.
 #[derive(Clone, Debug)]
-pub(crate) struct Wish {
+pub(crate) struct LockRequest {
     pub(crate) name: Arc<Name>,
     pub(crate) rule: Rule,
     pub(crate) mode: WaitMode,

@@ -103,7 +103,7 @@ pub(super) fn was_too_large_to_read(error: &etcd_client::Error, size: usize) -> 
 }
 
 /// Returns whether the same request may succeed later.
-pub(super) fn may_pass(error: &etcd_client::Error) -> bool {
+pub(super) fn is_retryable(error: &etcd_client::Error) -> bool {
     match (verdict(error), error) {
         (Never | NoLease, _) => false,
         // The client connects at the first request. Before that, only its TLS options can fail.

@@ -56,7 +56,7 @@ fn warn_of_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) {
             Some(PbTxnOpRequest::RequestTxn(nested)) => warn_of_puts_into_queues(guards, nested),
             Some(PbTxnOpRequest::RequestPut(put)) if put.lease == 0 && !put.ignore_lease => {
                 let is_queue = |name: &&Name| put.key.starts_with(name.prefix().as_bytes()) && name.is_direct(&put.key);
-                if let Some(name) = guards.iter().map(|guard| &*guard.place().wish.name).find(is_queue) {
+                if let Some(name) = guards.iter().map(|guard| &*guard.place().lock_request.name).find(is_queue) {
                     tracing::warn!(
                         name = name.as_str(),
                         key = &*printable(&String::from_utf8_lossy(&put.key)),
@@ -90,7 +90,7 @@ async fn answer(guards: &[Guard], reply: TxnResponse) -> Result<TxnResponse> {
     }
     match responses.pop() {
         Some(TxnOpResponse::Txn(reply)) => Ok(reply),
-        _ => Err(Error::told(Code::Unknown, "the reply to a transaction is incomplete")),
+        _ => Err(Error::from_message(Code::Unknown, "the reply to a transaction is incomplete")),
     }
 }
 

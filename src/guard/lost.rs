@@ -53,7 +53,7 @@ impl Clone for Lost {
 
 impl fmt::Debug for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<_> = self.holds.iter().map(|hold| hold.place.wish.name.as_str()).collect();
+        let names: Vec<_> = self.holds.iter().map(|hold| hold.place.lock_request.name.as_str()).collect();
         f.debug_struct("Lost").field("names", &names).finish_non_exhaustive()
     }
 }

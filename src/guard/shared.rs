@@ -34,7 +34,7 @@ impl Hold {
 
     /// Returns whether the hold was released so that the next holder need not wait for the deletion of the key.
     pub(super) fn was_handed_over(&self) -> bool {
-        self.place.wish.rule.hands_over() && matches!(*lock(&self.writes), Writes::Closed(HandOff::AtOnce))
+        self.place.lock_request.rule.hands_over() && matches!(*lock(&self.writes), Writes::Closed(HandOff::AtOnce))
     }
 
     /// Lets no write begin any more, and returns when the next holder may begin.

@@ -159,7 +159,7 @@ impl Session {
             Err(_) if has_met_others => Ok(None),
             Err(_) => {
                 let said = format!("the time limit has passed after {} of {} locks", guards.len(), mutexes.len());
-                Err(Error::told(Code::Unavailable, &said))
+                Err(Error::from_message(Code::Unavailable, &said))
             }
         }
     }
@@ -259,10 +259,15 @@ impl WaitForAll {
 
     async fn try_together(self, mutexes: &[Mutex]) -> Result<Together> {
         let session = mutexes[0].queue.session();
-        let wish = |mutex: &Mutex| mutex.queue.wish(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), WaitMode::Try);
-        let wishes = mutexes.iter().map(wish).collect::<Result<Vec<_>>>()?;
-        Claim::try_together(session, &wishes, self.time_left().max(LEAST_ANSWER_TIMEOUT).min(session.core().call_limit))
-            .await
+        let lock_request =
+            |mutex: &Mutex| mutex.queue.lock_request(Rule::MUTEX, mutex.queue.value(Rule::MUTEX), WaitMode::Try);
+        let lock_requests = mutexes.iter().map(lock_request).collect::<Result<Vec<_>>>()?;
+        Claim::try_together(
+            session,
+            &lock_requests,
+            self.time_left().max(LEAST_ANSWER_TIMEOUT).min(session.core().call_limit),
+        )
+        .await
     }
 }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::DropGuard;
 
 use super::grant::{Grant, Seal};
 use crate::backoff;
-use crate::engine::messages::{WaitMode, Wish};
+use crate::engine::messages::{LockRequest, WaitMode};
 use crate::engine::rule::Rule;
 use crate::engine::value::Value;
 use crate::error::{Error, Result};
@@ -54,8 +54,8 @@ pub(crate) struct QueueHandle {
 pub(crate) struct QueueView {
     /// A name that cannot be one is refused when it is used.
     name: Result<Arc<Name>, Box<str>>,
-    /// Thousands of waiters with the same wish share it.
-    wish: Mutex<Weak<Wish>>,
+    /// Thousands of waiters with the same lock request share it.
+    lock_request: Mutex<Weak<LockRequest>>,
     /// The last call has met others, so a try lists first.
     contended: AtomicBool,
     /// Withdraws the session's request for revocation when it is dropped.
@@ -67,7 +67,12 @@ impl QueueHandle {
         warn_of_repeated_namespace(session.core().namespace(), name);
         let view = session.core().queue_views.get(name, || {
             let name = Name::new(session.core().namespace(), name).map(Arc::new).map_err(|_| name.into());
-            QueueView { name, wish: Mutex::default(), contended: AtomicBool::new(false), request: Mutex::default() }
+            QueueView {
+                name,
+                lock_request: Mutex::default(),
+                contended: AtomicBool::new(false),
+                request: Mutex::default(),
+            }
         });
         Self { session: session.clone(), view, campaign: None }
     }
@@ -139,7 +144,7 @@ impl QueueHandle {
             let mut delays = backoff::delays();
             loop {
                 match ask().await {
-                    Err(error) if error.may_pass() => last_error = error,
+                    Err(error) if error.is_retryable() => last_error = error,
                     answer => return answer,
                 }
                 self.session.core().acquire_retry(&mut delays).await;
@@ -179,17 +184,17 @@ impl QueueHandle {
     }
 
     pub(super) fn claim(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Box<Claim>> {
-        Ok(Box::new(Claim::new(&self.session, self.wish(rule, value, mode)?)))
+        Ok(Box::new(Claim::new(&self.session, self.lock_request(rule, value, mode)?)))
     }
 
-    pub(super) fn wish(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Arc<Wish>> {
-        let mut last = lock(&self.view.wish);
-        let wish = match last.upgrade() {
+    pub(super) fn lock_request(&self, rule: Rule, value: Vec<u8>, mode: WaitMode) -> Result<Arc<LockRequest>> {
+        let mut last = lock(&self.view.lock_request);
+        let lock_request = match last.upgrade() {
             Some(last) if (last.rule, last.mode, &*last.value) == (rule, mode, &value) => last,
-            _ => Arc::new(Wish { name: self.name()?, rule, mode, value: value.into() }),
+            _ => Arc::new(LockRequest { name: self.name()?, rule, mode, value: value.into() }),
         };
-        *last = Arc::downgrade(&wish);
-        Ok(wish)
+        *last = Arc::downgrade(&lock_request);
+        Ok(lock_request)
     }
 
     /// Waits until the claim is granted. Cancel safe.

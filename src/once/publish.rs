@@ -45,7 +45,7 @@ impl JobRecords {
 
     /// Begins to change the status. The future tells whether that has failed.
     pub(super) fn change_status<F: StatusChange>(&self, change: F) -> impl Future<Output = Result<()>> + use<F> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut swap = StatusSwap {
             records: self.clone(),
             now: self.now(),
@@ -60,9 +60,9 @@ impl JobRecords {
             if swapped.is_ok() && swap.is_sweep_due {
                 swap.sweep().await;
             }
-            let _ = tell.send(swapped);
+            let _ = sender.send(swapped);
         });
-        told.map(|swapped| swapped.unwrap_or(Err(Error::Closed)))
+        receiver.map(|swapped| swapped.unwrap_or(Err(Error::Closed)))
     }
 }
 

@@ -60,13 +60,13 @@ impl JobRecords {
         Ok(format!("{}/", self.key(TRIES, slot)?))
     }
 
-    fn key(&self, room: &str, slot: &str) -> Result<String> {
+    fn key(&self, topic: &str, slot: &str) -> Result<String> {
         if slot.is_empty() {
             return Err(Error::InvalidOption { option: "slot", reason: "it is empty".to_owned() });
         }
         // One part of a path, so that the slots of `a` and of `a/b` never meet.
         let slot = slot.replace('%', "%25").replace('/', "%2F");
-        Ok(format!("{}{slot}", self.name.beside(room)))
+        Ok(format!("{}{slot}", self.name.beside(topic)))
     }
 
     /// Returns the record of `slot`.
@@ -128,8 +128,8 @@ impl JobRecords {
 
     /// Discards the records that have expired, and whose leases etcd has extended.
     pub(super) async fn sweep(&self) -> Result<()> {
-        for room in [DONE, TRIES] {
-            let prefix = self.name.beside(room);
+        for topic in [DONE, TRIES] {
+            let prefix = self.name.beside(topic);
             // The character after the slash.
             let end = format!("{}0", &prefix[..prefix.len() - 1]);
             let mut from = prefix.into_bytes();

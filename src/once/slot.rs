@@ -149,7 +149,7 @@ pub(super) async fn until_answered<T, F: Future<Output = Result<T>>>(
     let mut delays = backoff::delays();
     loop {
         match request().await {
-            Err(error) if error.may_pass() => core.acquire_retry(&mut delays).await,
+            Err(error) if error.is_retryable() => core.acquire_retry(&mut delays).await,
             answer => return answer,
         }
     }

@@ -14,7 +14,7 @@ use crate::token::FencingToken;
 use etcd_client::KeyValue;
 
 /// The part of the session's own keys where requests are stored.
-pub(super) const ROOM: &str = "revoke";
+pub(super) const REQUESTS: &str = "revoke";
 
 /// A request to release a lock: who asks, and why.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -75,7 +75,7 @@ impl RevocationRequested {
     pub(crate) fn of(guard: &Guard) -> Self {
         Self {
             core: guard.session().core().clone(),
-            name: guard.place().wish.name.clone(),
+            name: guard.place().lock_request.name.clone(),
             token: guard.token(),
             lost: guard.lost(),
             waiting: Mutex::default(),
@@ -86,7 +86,7 @@ impl RevocationRequested {
         let Self { core, name, token, lost, .. } = self.clone();
         Box::pin(async move {
             let requested = async {
-                let prefix = name.beside(ROOM);
+                let prefix = name.beside(REQUESTS);
                 let mut list_watch = ListWatch::over_prefix(&core, prefix.clone());
                 loop {
                     match list_watch.next().await {

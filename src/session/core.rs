@@ -91,7 +91,7 @@ impl Core {
 
     /// The same, but does not wait for a lease that etcd refuses to grant.
     pub(crate) async fn lease_or_refusal(&self) -> Result<Arc<Lease>> {
-        self.lease_unless(|refusal| Some(refusal.again())).await
+        self.lease_unless(|refusal| Some(refusal.duplicate())).await
     }
 
     async fn lease_unless(&self, fails: fn(&Arc<Error>) -> Option<Error>) -> Result<Arc<Lease>> {

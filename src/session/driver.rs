@@ -31,7 +31,8 @@ use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::batch::Batch;
 use crate::engine::messages::{
-    End, EngineConfig, HandOff, Limits, Notice, Output, PlaceEvent, PlaceId, Request, TICK_INTERVAL, WaitMode, Wish,
+    End, EngineConfig, HandOff, Limits, LockRequest, Notice, Output, PlaceEvent, PlaceId, Request, TICK_INTERVAL,
+    WaitMode,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -57,17 +58,25 @@ struct Deferred {
 
 impl Core {
     /// Takes a new place. Returns `None` if the lease has ended.
-    pub(super) fn acquire(self: &Arc<Self>, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Option<Arc<PlaceView>> {
-        self.report_under(Some(lease), |running| self.take_place(running, lease, wish))
+    pub(super) fn acquire(
+        self: &Arc<Self>,
+        lease: &Arc<Lease>,
+        lock_request: &Arc<LockRequest>,
+    ) -> Option<Arc<PlaceView>> {
+        self.report_under(Some(lease), |running| self.take_place(running, lease, lock_request))
     }
 
     /// Takes places for the first of these tries, for as many as can be sent at once. They share one transaction. Returns
     /// none if the lease has ended.
-    pub(super) fn try_together(self: &Arc<Self>, lease: &Arc<Lease>, wishes: &[Arc<Wish>]) -> Vec<Arc<PlaceView>> {
+    pub(super) fn try_together(
+        self: &Arc<Self>,
+        lease: &Arc<Lease>,
+        lock_requests: &[Arc<LockRequest>],
+    ) -> Vec<Arc<PlaceView>> {
         let mut deferred = Deferred::default();
         let places = self.report_under(Some(lease), |running| {
-            let sendable = wishes.iter().take(running.engine.in_flight_permits().max(1));
-            let places: Vec<_> = sendable.map(|wish| self.take_place(running, lease, wish)).collect();
+            let sendable = lock_requests.iter().take(running.engine.in_flight_permits().max(1));
+            let places: Vec<_> = sendable.map(|lock_request| self.take_place(running, lease, lock_request)).collect();
             self.settle(running, &mut deferred);
             places
         });
@@ -80,15 +89,20 @@ impl Core {
         places
     }
 
-    fn take_place(&self, running: &mut RunningEngine, lease: &Arc<Lease>, wish: &Arc<Wish>) -> Arc<PlaceView> {
+    fn take_place(
+        &self,
+        running: &mut RunningEngine,
+        lease: &Arc<Lease>,
+        lock_request: &Arc<LockRequest>,
+    ) -> Arc<PlaceView> {
         // They would be in its way.
-        for place in running.given_up.remove(wish.name.as_str()).into_iter().flatten() {
+        for place in running.given_up.remove(lock_request.name.as_str()).into_iter().flatten() {
             running.engine.release(place.id, &place.key, HandOff::AtOnce);
         }
         let mut sealed = None;
-        let (id, key) = running.engine.acquire(wish, |key| {
+        let (id, key) = running.engine.acquire(lock_request, |key| {
             let history = self.kv.known();
-            let (value, secret) = self.seal(wish, key, history.cluster());
+            let (value, secret) = self.seal(lock_request, key, history.cluster());
             sealed = secret;
             (value, history.revision())
         });
@@ -98,7 +112,7 @@ impl Core {
         let place = Arc::new(PlaceView {
             id,
             key,
-            wish: wish.clone(),
+            lock_request: lock_request.clone(),
             lease: lease.clone(),
             taken: Instant::now(),
             status: Mutex::new(Status { sealed, ..Status::default() }),
@@ -109,16 +123,16 @@ impl Core {
     }
 
     /// Returns the value for the key of a new place. With direct hand-over, it has a seal, and comes with the secret.
-    fn seal(&self, wish: &Wish, key: &Key, cluster: u64) -> (Arc<[u8]>, Option<Box<SealedKey>>) {
+    fn seal(&self, lock_request: &LockRequest, key: &Key, cluster: u64) -> (Arc<[u8]>, Option<Box<SealedKey>>) {
         if let Some(direct) = &self.direct
-            && wish.rule.gives_receipts()
-            && let Some(value) = Value::parse(&wish.value)
+            && lock_request.rule.gives_receipts()
+            && let Some(value) = Value::parse(&lock_request.value)
             && let Some(sealed) = direct.seal(cluster, key)
         {
             let seal = DirectSeal { address: direct.address(), hash: sealed.hash() };
             return (value.with_seal(&seal).to_bytes().into(), Some(Box::new(sealed)));
         }
-        (wish.value.clone(), None)
+        (lock_request.value.clone(), None)
     }
 
     /// Ends a hold or a wait, and deletes its key.
@@ -128,7 +142,7 @@ impl Core {
 
     /// Releases a place that has no guard. Elections never pass a place on, because a candidate is known by its key.
     pub(super) fn give_up(self: &Arc<Self>, place: &Arc<PlaceView>) {
-        let Wish { name, rule, mode, .. } = &*place.wish;
+        let LockRequest { name, rule, mode, .. } = &*place.lock_request;
         if *mode != WaitMode::Wait || !rule.hands_over() || place.status().progress == Progress::Granted {
             self.release(place, HandOff::AtOnce);
             return share_woken_task();
@@ -148,19 +162,19 @@ impl Core {
         self.report(|running| running.lease.id == lease_of(kv) && !running.engine.has_created(kv.key())) == Some(true)
     }
 
-    /// Returns a place for the same wish that an earlier call has just given up.
-    pub(super) fn take_over(&self, wish: &Wish) -> Option<Arc<PlaceView>> {
+    /// Returns a place for the same lock request that an earlier call has just given up.
+    pub(super) fn take_over(&self, lock_request: &LockRequest) -> Option<Arc<PlaceView>> {
         let fits = |place: &Arc<PlaceView>| {
             let may_be_lost =
                 place.status().progress == Progress::Asked && place.taken.elapsed() > LOST_REQUEST_THRESHOLD;
-            let is_same = place.wish.rule == wish.rule && place.wish.mode == wish.mode;
+            let is_same = place.lock_request.rule == lock_request.rule && place.lock_request.mode == lock_request.mode;
             is_same
                 && !may_be_lost
                 && place.status().ended.is_none()
-                && Value::asks_the_same(&place.wish.value, &wish.value)
+                && Value::asks_the_same(&place.lock_request.value, &lock_request.value)
         };
         let mut state = self.driver_state();
-        let given_up = state.running.as_mut()?.given_up.get_mut(wish.name.as_str())?;
+        let given_up = state.running.as_mut()?.given_up.get_mut(lock_request.name.as_str())?;
         given_up.remove(given_up.iter().position(fits)?)
     }
 

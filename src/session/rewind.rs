@@ -41,7 +41,7 @@ impl Core {
 
     /// Remembers that the key of a place does not exist any more, if its value is the user's.
     pub(super) fn remember_end(self: &Arc<Self>, place: &PlaceView) {
-        if place.wish.rule.kind == Kind::Election && place.lease.loss().is_none() {
+        if place.lock_request.rule.kind == Kind::Election && place.lease.loss().is_none() {
             self.remember_change(&place.lease, &String::from_utf8_lossy(&place.key), self.kv.known().revision() + 1);
         }
     }

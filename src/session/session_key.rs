@@ -15,7 +15,7 @@ use crate::client::requests::Requests;
 use crate::engine::messages::{Notice, rewrite_proves_rewind};
 use crate::error::CallError;
 use crate::name::{self, Key, Revision};
-use crate::transport::LeaseMark;
+use crate::transport::LeaseProof;
 use etcd_client::{PutOptions, TxnOp};
 
 impl Core {
@@ -54,7 +54,7 @@ impl Core {
     pub(super) fn remember_lease(&self, renewing: &Requests, lease: &Lease, seen: Revision) {
         for transport in [&renewing.transport, &self.transport].into_iter().flatten() {
             let key = self.session_key(lease.id).into();
-            transport.remember_lease(LeaseMark { id: lease.id, key, seen: seen.max(lease.session_key_revision()) });
+            transport.remember_lease(LeaseProof { id: lease.id, key, seen: seen.max(lease.session_key_revision()) });
         }
     }
 

@@ -12,7 +12,7 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::link::Link;
-use super::proof::Marks;
+use super::proof::ClusterIdentity;
 use super::request_kind::RequestKind;
 use super::route::Route;
 use super::status_class::StatusClass;
@@ -35,7 +35,7 @@ pub(super) struct Dial {
     pub(super) at: SocketAddr,
     pub(super) endpoint: Endpoint,
     /// For an address that the caller has not given.
-    pub(super) marks: Option<Marks>,
+    pub(super) identity: Option<ClusterIdentity>,
 }
 
 impl<'a> Dials<'a> {
@@ -63,7 +63,7 @@ impl<'a> Dials<'a> {
         // So the link learns how slow its member is.
         link.health.ask(RequestKind::Read);
         self.check(&link, &[RequestKind::Read]).await?;
-        if let Some(old) = self.old.filter(|_| dial.marks.is_none()) {
+        if let Some(old) = self.old.filter(|_| dial.identity.is_none()) {
             link.keep_token(old.token().as_ref());
         }
         if let Some(old) = self.in_use() {
@@ -75,8 +75,8 @@ impl<'a> Dials<'a> {
             // A member that still fails what it has failed lately comes last, but it is better than none.
             let _ = timeout(ELECTION_TIMEOUT, self.check(&link, &self.route.members.failed_kinds(dial.at))).await;
         }
-        if let Some(marks) = &dial.marks {
-            marks.prove(&link, options).await?;
+        if let Some(identity) = &dial.identity {
+            identity.prove(&link, options).await?;
         }
         Ok(link)
     }

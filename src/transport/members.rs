@@ -10,7 +10,7 @@ use http::Uri;
 
 use super::link::Link;
 use super::names::Names;
-use super::proof::{LeaseMark, Marks, founders};
+use super::proof::{ClusterIdentity, LeaseProof, founders};
 use super::request_kind::RequestKind;
 use crate::sync::lock;
 
@@ -20,9 +20,9 @@ const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct KnownMembers {
     failed: Mutex<HashMap<SocketAddr, MemberFailure>>,
-    told: Mutex<Option<Told>>,
+    member_list: Mutex<Option<MemberList>>,
     /// The newest lease of the session, if the client has one.
-    lease: Mutex<Option<LeaseMark>>,
+    lease: Mutex<Option<LeaseProof>>,
 }
 
 struct MemberFailure {
@@ -32,7 +32,7 @@ struct MemberFailure {
 
 /// What a member has told of its cluster.
 #[derive(Clone, Debug)]
-pub(super) struct Told {
+pub(super) struct MemberList {
     cluster: u64,
     /// The ids of the members that may have founded the cluster.
     first: BTreeSet<u64>,
@@ -88,34 +88,34 @@ impl KnownMembers {
             endpoints.extend(voters.flat_map(|member| member.client_urls()).filter(is_alike).cloned());
         }
         let last: Vec<u64> = list.members().iter().map(|member| member.id()).collect();
-        let mut told = lock(&self.told);
-        let mut first = match told.take() {
+        let mut member_list = lock(&self.member_list);
+        let mut first = match member_list.take() {
             Some(earlier) if earlier.cluster == cluster => earlier.first,
             _ => last.iter().copied().collect(),
         };
         // A cluster that is founded anew has the same id, and again the founders that had left before the first list.
         first.extend(founders(cluster, &last));
-        *told = Some(Told { cluster, first, last, endpoints, by: link.at.ip() });
+        *member_list = Some(MemberList { cluster, first, last, endpoints, by: link.at.ip() });
     }
 
-    pub(super) fn told(&self) -> Option<Told> {
-        lock(&self.told).clone()
+    pub(super) fn member_list(&self) -> Option<MemberList> {
+        lock(&self.member_list).clone()
     }
 
     /// Returns whether the client is known to have reached a member at that member's own address.
     pub(super) fn is_direct(&self) -> bool {
-        lock(&self.told).as_ref().is_some_and(|told| !told.endpoints.is_empty())
+        lock(&self.member_list).as_ref().is_some_and(|member_list| !member_list.endpoints.is_empty())
     }
 
-    pub(super) fn remember_lease(&self, lease: LeaseMark) {
+    pub(super) fn remember_lease(&self, lease: LeaseProof) {
         *lock(&self.lease) = Some(lease);
     }
 
     /// Returns what tells this store from all others, if anything does.
-    pub(super) fn marks(&self) -> Option<Marks> {
-        let Told { cluster, first, last, .. } = self.told()?;
+    pub(super) fn identity(&self) -> Option<ClusterIdentity> {
+        let MemberList { cluster, first, last, .. } = self.member_list()?;
         let joined = last.into_iter().filter(|member| !first.contains(member)).collect();
-        Some(Marks { cluster, lease: lock(&self.lease).clone(), joined }).filter(Marks::can_prove)
+        Some(ClusterIdentity { cluster, lease: lock(&self.lease).clone(), joined }).filter(ClusterIdentity::can_prove)
     }
 }
 
@@ -133,7 +133,7 @@ async fn is_direct(list: &MemberListResponse, link: &Link, names: &Names) -> boo
     false
 }
 
-impl Told {
+impl MemberList {
     /// Whether an advertised address can be that of a member. Many members advertise `localhost`, the default, or
     /// `0.0.0.0`: from another machine, these lead to whatever listens there.
     pub(super) fn can_be_at(&self, address: IpAddr) -> bool {
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn loopback_is_no_address_of_a_cluster_that_was_reached_elsewhere() {
-        let told = |by: &str| Told {
+        let member_list = |by: &str| MemberList {
             cluster: 1,
             first: BTreeSet::new(),
             last: Vec::new(),
@@ -166,7 +166,7 @@ mod tests {
             ("::1", "127.0.0.1", true),
             ("127.0.0.1", "::", false),
         ] {
-            assert_eq!(told(by).can_be_at(address.parse().unwrap()), can_be, "{address}, told by {by}");
+            assert_eq!(member_list(by).can_be_at(address.parse().unwrap()), can_be, "{address}, listed by {by}");
         }
     }
 

@@ -22,7 +22,7 @@ const MOST_MEMBERS: usize = 12;
 
 /// A lease of the session, and its key.
 #[derive(Clone, Debug)]
-pub(crate) struct LeaseMark {
+pub(crate) struct LeaseProof {
     pub(crate) id: i64,
     pub(crate) key: Arc<str>,
     /// The latest revision at which the key is known to have existed.
@@ -31,19 +31,19 @@ pub(crate) struct LeaseMark {
 
 /// What tells a store from all others.
 #[derive(Clone, Debug)]
-pub(super) struct Marks {
+pub(super) struct ClusterIdentity {
     pub(super) cluster: u64,
-    pub(super) lease: Option<LeaseMark>,
+    pub(super) lease: Option<LeaseProof>,
     /// The ids of the members that have joined since the first list of members.
     pub(super) joined: Vec<u64>,
 }
 
-impl Marks {
+impl ClusterIdentity {
     pub(super) fn can_prove(&self) -> bool {
         self.lease.is_some() || !self.joined.is_empty()
     }
 
-    /// Fails unless the store behind `link` has one of the marks. Logs in only if etcd tells nothing without.
+    /// Fails unless the store behind `link` has this identity. Logs in only if etcd tells nothing without.
     pub(super) async fn prove(&self, link: &Link, options: &ConnectOptions) -> Result<(), Status> {
         let mut is_same = self.are_known_to(link, None).await;
         if is_same.is_err() {

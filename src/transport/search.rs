@@ -23,8 +23,8 @@ use tonic::transport::Endpoint;
 use super::dial::{Dial, Dials};
 use super::last_good::{Earlier, Outcome};
 use super::link::{Link, blame_port, unreachable};
-use super::members::Told;
-use super::proof::Marks;
+use super::members::MemberList;
+use super::proof::ClusterIdentity;
 use super::route::Route;
 use super::settings::build_each;
 use super::status_class::StatusClass;
@@ -40,7 +40,7 @@ enum Source {
     /// The caller, or the name server for the caller's endpoint.
     Given,
     /// The members, or the name server earlier.
-    Told,
+    Learned,
 }
 
 type Resolved = (Endpoint, Source, Result<Outcome<Vec<SocketAddr>>, Arc<std::io::Error>>);
@@ -50,8 +50,8 @@ type Attempts<'a> = FuturesUnordered<BoxFuture<'a, Result<Link, Status>>>;
 struct Search<'a> {
     dials: &'a Dials<'a>,
     options: &'a ConnectOptions,
-    told: Option<Told>,
-    marks: Option<Marks>,
+    member_list: Option<MemberList>,
+    identity: Option<ClusterIdentity>,
     names: FuturesUnordered<BoxFuture<'a, Resolved>>,
     candidates: Vec<Dial>,
     dialled: VecDeque<Arc<Dial>>,
@@ -75,8 +75,8 @@ pub(super) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
     let mut search = Search {
         dials,
         options: &valid.options,
-        told: route.members.told(),
-        marks: route.members.marks(),
+        member_list: route.members.member_list(),
+        identity: route.members.identity(),
         names: FuturesUnordered::new(),
         candidates: Vec::new(),
         dialled: VecDeque::new(),
@@ -149,7 +149,7 @@ impl<'a> Search<'a> {
 
     fn resolve(&mut self, endpoint: Endpoint, source: Source) {
         let names = &self.dials.route.names;
-        let earlier = if self.marks.is_some() { Earlier::Usable } else { Earlier::Useless };
+        let earlier = if self.identity.is_some() { Earlier::Usable } else { Earlier::Useless };
         let resolved = async move {
             let found = names.resolve(endpoint.uri(), earlier).await;
             (endpoint, source, found)
@@ -160,32 +160,37 @@ impl<'a> Search<'a> {
     fn add(&mut self, (endpoint, source, found): Resolved) {
         let (found, source) = match found {
             Ok(Outcome::New(found)) => (found, source),
-            Ok(Outcome::Earlier(found, _)) => (found, Source::Told),
+            Ok(Outcome::Earlier(found, _)) => (found, Source::Learned),
             Err(error) => return self.errors.push(unreachable(error)),
         };
-        let can_be_at = |at: &SocketAddr| self.told.as_ref().is_some_and(|told| told.can_be_at(at.ip()));
-        let marks = || self.marks.clone().expect("nothing that was told takes part without them");
+        let can_be_at =
+            |at: &SocketAddr| self.member_list.as_ref().is_some_and(|member_list| member_list.can_be_at(at.ip()));
+        let identity = || self.identity.clone().expect("nothing that was learned takes part without it");
         for at in found.into_iter().filter(|at| source == Source::Given || can_be_at(at)) {
-            self.candidates.push(Dial { at, endpoint: endpoint.clone(), marks: (source == Source::Told).then(marks) });
+            self.candidates.push(Dial {
+                at,
+                endpoint: endpoint.clone(),
+                identity: (source == Source::Learned).then(identity),
+            });
         }
     }
 
     /// Adds the addresses that the members advertise, unless nobody there could prove anything.
     fn add_advertised(&mut self) {
-        let (Some(told), Some(_)) = (&self.told, &self.marks) else { return };
-        for endpoint in build_each(&told.endpoints, self.options) {
-            self.resolve(endpoint, Source::Told);
+        let (Some(member_list), Some(_)) = (&self.member_list, &self.identity) else { return };
+        for endpoint in build_each(&member_list.endpoints, self.options) {
+            self.resolve(endpoint, Source::Learned);
         }
     }
 
     fn dial_next(&mut self) {
         let members = &self.dials.route.members;
         let is_in_use = |dial: &Dial| self.dials.in_use().is_some_and(|old| old.at == dial.at);
-        let rank = |dial: &Dial| (is_in_use(dial), dial.marks.is_some(), members.rank(dial.at));
+        let rank = |dial: &Dial| (is_in_use(dial), dial.identity.is_some(), members.rank(dial.at));
         while let Some((best, _)) = self.candidates.iter().enumerate().min_by_key(|(_, dial)| rank(dial)) {
             let dial = Arc::new(self.candidates.swap_remove(best));
             let is_same = |earlier: &Dial| earlier.at == dial.at && earlier.endpoint.uri() == dial.endpoint.uri();
-            if self.dialled.iter().any(|earlier| is_same(earlier) && earlier.marks.is_none()) {
+            if self.dialled.iter().any(|earlier| is_same(earlier) && earlier.identity.is_none()) {
                 continue;
             }
             self.dialled.push_back(dial.clone());

@@ -16,7 +16,7 @@ use super::last_good::{Earlier, Outcome};
 use super::link::Link;
 use super::names::{Lookup, Names};
 use super::route::Route;
-use super::{LeaseMark, Options, Transport};
+use super::{LeaseProof, Options, Transport};
 use crate::client::connect::{Purpose, log_in};
 use crate::client::patience::Patience;
 use crate::client::requests::Connected;
@@ -132,7 +132,7 @@ async fn earlier_addresses_are_used_with_proof_while_a_name_cannot_be_resolved()
     fails.store(false, SeqCst);
     put(&client).await;
     let id = client.lease_client().grant(120, None).await.unwrap().id();
-    transport.remember_lease(LeaseMark { id, key: "none".into(), seen: 1 });
+    transport.remember_lease(LeaseProof { id, key: "none".into(), seen: 1 });
     fails.store(true, SeqCst);
     link(&transport).health.end();
     put(&client).await;
@@ -219,7 +219,7 @@ async fn the_key_of_a_lease_that_has_ended_is_a_proof_until_it_is_compacted() {
     let id = client.lease_grant(120, None).await.unwrap().id();
     let put = client.put("key", "", Some(PutOptions::new().with_lease(id))).await.unwrap();
     let seen = put.header().unwrap().revision();
-    transport.remember_lease(LeaseMark { id, key: "key".into(), seen });
+    transport.remember_lease(LeaseProof { id, key: "key".into(), seen });
     client.lease_revoke(id).await.unwrap();
     knows_members(&transport).await;
     delay.send_replace(None);
@@ -231,7 +231,7 @@ async fn the_key_of_a_lease_that_has_ended_is_a_proof_until_it_is_compacted() {
 
 async fn knows_members(transport: &Transport) {
     let begun = Instant::now();
-    while transport.0.route.members.told().is_none() {
+    while transport.0.route.members.member_list().is_none() {
         assert!(begun.elapsed() < LIMIT, "the members are not known");
         sleep(Duration::from_millis(10)).await;
     }

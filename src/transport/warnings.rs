@@ -130,5 +130,5 @@ pub(super) fn way_is_back() {
 }
 
 fn at(endpoints: &str, reason: &str) -> String {
-    Error::told(Code::Unavailable, reason).at(endpoints).to_string()
+    Error::from_message(Code::Unavailable, reason).at(endpoints).to_string()
 }

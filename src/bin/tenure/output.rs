@@ -82,17 +82,17 @@ impl Output {
     }
 
     /// Reports on standard output what happened to a hold without a command.
-    pub(crate) async fn hold(self, told: HoldEvent, hold: &Hold) {
-        let (text, object) = describe(told, hold);
+    pub(crate) async fn hold(self, change: HoldEvent, hold: &Hold) {
+        let (text, object) = describe(change, hold);
         // Nobody reads it: no reason to give up the hold.
         let _ = self.event(text, &object).await;
     }
 
     /// Reports on standard error what happened to a hold, because standard output belongs to the command. As text it
     /// reports only a loss.
-    pub(crate) fn hold_aside(self, told: HoldEvent, hold: &Hold) {
-        let (text, object) = describe(told, hold);
-        match (self, told) {
+    pub(crate) fn hold_aside(self, change: HoldEvent, hold: &Hold) {
+        let (text, object) = describe(change, hold);
+        match (self, change) {
             (Self::Json, _) => self.aside(text, &object),
             (Self::Text, HoldEvent::Lost(_)) => self.note(text),
             (Self::Text, _) => {}
@@ -134,11 +134,11 @@ pub(crate) async fn write(text: Vec<u8>) -> Result<(), Failure> {
 }
 
 /// Says what happened to a hold, as text and as JSON.
-pub(crate) fn describe(told: HoldEvent, hold: &Hold) -> (String, Value) {
+pub(crate) fn describe(change: HoldEvent, hold: &Hold) -> (String, Value) {
     let name = hold.name();
     let token = hold.token();
     let lease = format!("{:x}", hold.lease());
-    let (event, why) = match told {
+    let (event, why) = match change {
         HoldEvent::Held => ("held", None),
         HoldEvent::Released => ("released", None),
         HoldEvent::Lost(loss) => ("lost", Some(loss.to_string())),

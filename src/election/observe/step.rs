@@ -19,7 +19,7 @@ pub enum Observation {
 pub(super) struct ObserverState {
     pub(super) revision: i64,
     pub(super) candidates: BTreeMap<Key, Leader>,
-    pub(super) told: Option<Observation>,
+    pub(super) reported: Option<Observation>,
 }
 
 /// What happened to the candidates at one revision.
@@ -39,7 +39,7 @@ pub(super) enum What {
 
 /// Returns the new state, and the observation to report, if there is a new one.
 pub(super) fn step(mut state: ObserverState, event: Event) -> (Option<Observation>, ObserverState) {
-    if event.revision <= state.revision && state.told.is_some() {
+    if event.revision <= state.revision && state.reported.is_some() {
         return (None, state);
     }
     state.revision = event.revision;
@@ -55,10 +55,10 @@ pub(super) fn step(mut state: ObserverState, event: Event) -> (Option<Observatio
         }
     }
     let present = state.present();
-    if state.told.as_ref() == Some(&present) {
+    if state.reported.as_ref() == Some(&present) {
         return (None, state);
     }
-    state.told = Some(present.clone());
+    state.reported = Some(present.clone());
     (Some(present), state)
 }
 
@@ -67,7 +67,7 @@ impl ObserverState {
     /// ignored. If the next one was compacted, some versions of etcd do not report a deletion there, and no error either
     /// (etcd #18089).
     pub(super) fn resume(&self) -> Option<i64> {
-        (self.told.is_some() && self.revision != 0).then_some(self.revision)
+        (self.reported.is_some() && self.revision != 0).then_some(self.revision)
     }
 
     pub(super) fn present(&self) -> Observation {

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use super::{Context, Place, Queue, Stage, Step, TRIES};
 use crate::engine::line::Span;
 use crate::engine::messages::{
-    ALL, End, EnterMode, Failure, Listed, Listing, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish,
+    ALL, End, EnterMode, Failure, Listed, Listing, LockRequest, Op, Output, PlaceEvent, PlaceId, Reply, Request,
+    WaitMode,
 };
 use crate::engine::rule::Lane;
 use crate::error::Loss;
@@ -23,7 +24,7 @@ impl Queue {
     pub(in crate::engine) fn acquire(
         &mut self,
         context: &mut Context,
-        &Wish { rule, mode, .. }: &Wish,
+        &LockRequest { rule, mode, .. }: &LockRequest,
         fill: impl FnOnce(&Key) -> (Arc<[u8]>, Revision),
     ) -> (PlaceId, Key) {
         let id = context.next_id();

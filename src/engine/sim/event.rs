@@ -152,7 +152,8 @@ impl World {
         let held = place.created.filter(|_| place.is_granted);
         match event {
             Event::Release(_, hand_off) => {
-                let gives = hand_off == HandOff::AtOnce && self.tasks[t].wish.rule.kind != crate::kind::Kind::Election;
+                let gives =
+                    hand_off == HandOff::AtOnce && self.tasks[t].lock_request.rule.kind != crate::kind::Kind::Election;
                 self.ledger.given.extend(held.filter(|_| gives).map(|created| (key.clone(), created)));
                 self.ledger.released = Some((s, id));
                 self.report(s, |engine| engine.release(id, &key, hand_off));

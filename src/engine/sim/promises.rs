@@ -3,7 +3,7 @@
 use super::etcd;
 use super::stream::StreamState;
 use super::world::{Heard, Task, World};
-use crate::engine::messages::{Cause, Deletion, End, PlaceEvent, PlaceId, WaitMode, Wish};
+use crate::engine::messages::{Cause, Deletion, End, LockRequest, PlaceEvent, PlaceId, WaitMode};
 use crate::engine::value::Value;
 use crate::kind::Kind;
 use crate::name::{Key, Revision};
@@ -103,7 +103,7 @@ impl World {
         let counts = |record: &Record| record.created < created && !self.is_given(place, record);
         assert!(self.has_room(place, &self.etcd.store.live, counts), "task {t} holds without room");
         if self.stands(place) {
-            let Wish { rule, name, .. } = &self.tasks[t].wish;
+            let LockRequest { rule, name, .. } = &self.tasks[t].lock_request;
             if !matches!(rule.kind, Kind::Read | Kind::Semaphore) && name.as_str() == "q" {
                 assert!(created > self.ledger.last_token, "the token goes back to {created}");
                 self.ledger.last_token = created;
@@ -123,7 +123,7 @@ impl World {
         // The end of its own lease lets nobody in. A reader's list does not show its own key, nor does a receipt.
         let went_with_it = |record: &Record| counts(record) && record.lease == session.lease;
         let is_revoked = self.etcd.store.since(died).iter().any(|change| change.at == died && change.key[0] == b'~');
-        let can_know = is_revoked && !self.plan.is_direct && self.tasks[t].wish.rule.kind != Kind::Read;
+        let can_know = is_revoked && !self.plan.is_direct && self.tasks[t].lock_request.rule.kind != Kind::Read;
         assert!(!can_know || self.has_room(place, &before, went_with_it), "task {t} holds by the end of its lease");
         self.ledger.tally.void += 1;
     }
@@ -180,8 +180,8 @@ impl World {
                     || self.has_room(place, &self.etcd.store.live, |record| Some(record.created) < place.created);
                 // Other kinds may list without weights. Then each key fills a semaphore of the same session and name.
                 let is_neighbour =
-                    |other: &Task| other.session == self.tasks[t].session && other.wish.rule.permits == 1;
-                let lacks_weights = self.tasks[t].wish.rule.permits > 1 && self.tasks.iter().any(is_neighbour);
+                    |other: &Task| other.session == self.tasks[t].session && other.lock_request.rule.permits == 1;
+                let lacks_weights = self.tasks[t].lock_request.rule.permits > 1 && self.tasks.iter().any(is_neighbour);
                 let may_wait = || place.mode == WaitMode::Wait && place.is_behind && (lacks_weights || !has_room());
                 assert!(place.is_granted || may_wait(), "task {t} waits for nothing, or does not know that it waits");
             }
@@ -218,12 +218,12 @@ impl World {
     }
 
     pub(super) fn is_given(&self, place: &Heard, record: &Record) -> bool {
-        let is_lock = self.tasks[place.task].wish.rule.kind != Kind::Election;
+        let is_lock = self.tasks[place.task].lock_request.rule.kind != Kind::Election;
         is_lock && self.ledger.given.contains(&(record.key.clone(), record.created))
     }
 
     pub(super) fn has_room(&self, place: &Heard, records: &Records, counts: impl Fn(&Record) -> bool) -> bool {
-        let Wish { name, rule, .. } = &self.tasks[place.task].wish;
+        let LockRequest { name, rule, .. } = &self.tasks[place.task].lock_request;
         let weight = |record: &Record| match record.key.strip_prefix(name.prefix().as_bytes()) {
             None => 0,
             Some(tail) if tail.contains(&b'/') || rule.kind == Kind::Read && tail >= b"r-".as_slice() => 0,

@@ -11,7 +11,9 @@ use super::reads::SimPart;
 use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
-use crate::engine::messages::{End, EngineConfig, Limits, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode, Wish};
+use crate::engine::messages::{
+    End, EngineConfig, Limits, LockRequest, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode,
+};
 use crate::engine::retry_tokens::RetryTokens;
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -70,7 +72,7 @@ pub(super) struct SimSession {
 
 pub(in crate::engine) struct Task {
     pub(super) session: usize,
-    pub(super) wish: Wish,
+    pub(super) lock_request: LockRequest,
     pub(super) rounds: u8,
     /// Until it ends.
     pub(in crate::engine) place: Option<PlaceId>,
@@ -112,8 +114,8 @@ impl World {
                 _ => names[2].clone(),
             };
             let value = if rule.hands_over() { Value::new("", rule).to_bytes().into() } else { (*b"here").into() };
-            let wish = Wish { name, rule, mode: WaitMode::Wait, value };
-            Task { session: t % plan.sessions, wish, rounds: plan.rounds, place: None }
+            let lock_request = LockRequest { name, rule, mode: WaitMode::Wait, value };
+            Task { session: t % plan.sessions, lock_request, rounds: plan.rounds, place: None }
         });
         let mut world = Self {
             plan,
@@ -198,17 +200,17 @@ impl World {
         let mut seal = DirectSeal { address: ([127, 0, 0, 1], 1).into(), hash: [0; 32] };
         seal.hash[..8].copy_from_slice(&self.last_id.to_le_bytes());
         let task = &mut self.tasks[t];
-        task.wish.mode = mode;
+        task.lock_request.mode = mode;
         task.rounds -= 1;
-        let value = if self.plan.is_direct && task.wish.rule.gives_receipts() {
-            Value::new("", task.wish.rule).with_seal(&seal).to_bytes().into()
+        let value = if self.plan.is_direct && task.lock_request.rule.gives_receipts() {
+            Value::new("", task.lock_request.rule).with_seal(&seal).to_bytes().into()
         } else {
-            task.wish.value.clone()
+            task.lock_request.value.clone()
         };
         let s = task.session;
         let session = &mut self.sessions[task.session];
         let engine = session.engine.as_mut().expect("it has a lease");
-        let (id, key) = engine.acquire(&task.wish, |_| (value, session.history.revision()));
+        let (id, key) = engine.acquire(&task.lock_request, |_| (value, session.history.revision()));
         let heard = Heard {
             task: t,
             key,

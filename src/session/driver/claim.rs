@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::view::{PlaceView, Progress, Status};
-use crate::engine::messages::{Cause, End, Wish};
+use crate::engine::messages::{Cause, End, LockRequest};
 use crate::error::{Error, Result};
 use crate::name::{Key, Revision};
 use crate::owner::lease_beside_value;
@@ -27,7 +27,7 @@ const LEAST_HEDGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Dropping it gives its place up.
 pub(crate) struct Claim {
     session: Session,
-    wish: Arc<Wish>,
+    lock_request: Arc<LockRequest>,
     place: Option<Arc<PlaceView>>,
     /// The lease under which it has last been in the queue, until it has reported that loss.
     lost: Option<i64>,
@@ -46,10 +46,10 @@ pub(crate) enum Together {
 
 impl Claim {
     /// Makes no request.
-    pub(crate) fn new(session: &Session, wish: Arc<Wish>) -> Self {
-        let waiting = Waiting::new(wish.rule.kind, wish.name.as_str(), session.identity());
-        let place = session.core().take_over(&wish);
-        let claim = Self { session: session.clone(), wish, place, lost: None, waiting };
+    pub(crate) fn new(session: &Session, lock_request: Arc<LockRequest>) -> Self {
+        let waiting = Waiting::new(lock_request.rule.kind, lock_request.name.as_str(), session.identity());
+        let place = session.core().take_over(&lock_request);
+        let claim = Self { session: session.clone(), lock_request, place, lost: None, waiting };
         if let Some(place) = &claim.place {
             claim.waiting.under(&place.key);
         }
@@ -57,11 +57,16 @@ impl Claim {
     }
 
     /// Tries several names in one transaction, and fails after `limit`.
-    pub(crate) async fn try_together(session: &Session, wishes: &[Arc<Wish>], limit: Duration) -> Result<Together> {
+    pub(crate) async fn try_together(
+        session: &Session,
+        lock_requests: &[Arc<LockRequest>],
+        limit: Duration,
+    ) -> Result<Together> {
         let core = session.core();
         let Some(Ok(lease)) = core.lease().now_or_never() else { return Ok(Together::Undecided) };
-        let mut claims: Vec<_> = wishes.iter().map(|wish| Self::new(session, wish.clone())).collect();
-        let places = core.try_together(&lease, wishes);
+        let mut claims: Vec<_> =
+            lock_requests.iter().map(|lock_request| Self::new(session, lock_request.clone())).collect();
+        let places = core.try_together(&lease, lock_requests);
         claims.truncate(places.len());
         for (claim, place) in claims.iter_mut().zip(&places) {
             claim.place = Some(place.clone());
@@ -125,7 +130,7 @@ impl Claim {
             match (timeout_at(next, self.reach(goal)).await, &self.place) {
                 (Ok(reached), _) => return reached,
                 (Err(_), None) if next == until => {
-                    return Err(Error::told(Code::Unavailable, "the session could not get a lease in time"));
+                    return Err(Error::from_message(Code::Unavailable, "the session could not get a lease in time"));
                 }
                 (Err(_), Some(place)) if next == until => {
                     return Err(place.status().error.take().map_or(Error::Unknown, |error| *error));
@@ -177,7 +182,7 @@ impl Claim {
                 Cause::List => "list",
             });
         }
-        let holding = self.waiting.granted(self.wish.name.as_str(), self.session.identity(), &key, token);
+        let holding = self.waiting.granted(self.lock_request.name.as_str(), self.session.identity(), &key, token);
         self.place = None;
         (self.session.clone(), place, token, holding)
     }
@@ -190,9 +195,9 @@ impl Claim {
     async fn take_place(&mut self) -> Result<()> {
         let lease = self.session.core().lease_or_refusal().await?;
         if let Some(lost) = self.lost.take() {
-            self.waiting.again(self.wish.name.as_str(), lost, lease.id);
+            self.waiting.again(self.lock_request.name.as_str(), lost, lease.id);
         }
-        self.place = self.session.core().acquire(&lease, &self.wish);
+        self.place = self.session.core().acquire(&lease, &self.lock_request);
         if let Some(place) = &self.place {
             self.waiting.under(&place.key);
         }
@@ -202,7 +207,7 @@ impl Claim {
     /// The whole queue waits until somebody deletes a key without a lease. Lists without values do not tell every lease.
     fn warn_of(&self, (key, created): (Key, Revision)) {
         let core = self.session.core().clone();
-        let name = self.wish.name.clone();
+        let name = self.lock_request.name.clone();
         let waiting = self.waiting.clone();
         self.session.core().runtime.spawn(async move {
             let key = &*key;

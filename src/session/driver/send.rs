@@ -109,7 +109,7 @@ impl Core {
             return reply;
         }
         for request in &batch.requests()[1..] {
-            self.pass_on(request, failure, error.again());
+            self.pass_on(request, failure, error.duplicate());
         }
         self.pass_on(first, failure, error);
         if failure != Failure::Never || batch.deletes() {
@@ -142,7 +142,7 @@ impl Core {
 fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: Error) {
     let mut status = place.status();
     if status.ended.is_none() {
-        status.error = Some(Box::new(error.with_size(place.wish.value.len())));
+        status.error = Some(Box::new(error.with_size(place.lock_request.value.len())));
     }
     let key_stays = matches!((&request.op, failure), (Op::Leave { voids: false, .. }, Failure::Never | Failure::Full));
     if !key_stays {

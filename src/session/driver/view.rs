@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::clock::{Moment, nap};
-use crate::engine::messages::{Cause, Deletion, End, PlaceEvent, PlaceId, Wish};
+use crate::engine::messages::{Cause, Deletion, End, LockRequest, PlaceEvent, PlaceId};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 use crate::session::direct::handover::{OVERDUE, SealedKey};
@@ -23,7 +23,7 @@ const REASON_TICK: Duration = Duration::from_millis(20);
 pub(crate) struct PlaceView {
     pub(crate) id: PlaceId,
     pub(crate) key: Key,
-    pub(crate) wish: Arc<Wish>,
+    pub(crate) lock_request: Arc<LockRequest>,
     pub(crate) lease: Arc<Lease>,
     pub(crate) taken: Instant,
     pub(crate) status: Mutex<Status>,

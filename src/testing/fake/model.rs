@@ -198,12 +198,12 @@ impl Model {
     }
 
     /// What the watches were told since this was last asked, in order.
-    pub(crate) fn take_told(&mut self) -> Vec<StreamResponse> {
-        let mut told = self.watches.take_told();
-        for (_, reply) in &mut told {
+    pub(crate) fn take_responses(&mut self) -> Vec<StreamResponse> {
+        let mut responses = self.watches.take_responses();
+        for (_, reply) in &mut responses {
             reply.header = self.header(reply.header.as_ref().map_or(0, |header| header.revision));
         }
-        told
+        responses
     }
 
     // What operators do.

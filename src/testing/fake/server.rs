@@ -152,7 +152,7 @@ impl Server {
 impl ServerState {
     /// Sends off what the watches were told.
     fn deliver(&mut self) {
-        for (stream, reply) in self.model.take_told() {
+        for (stream, reply) in self.model.take_responses() {
             if let Some(sender) = self.streams.get(&stream) {
                 // Whoever does not listen any more is about to close the stream.
                 let _ = sender.send((Instant::now() + self.latency.draw(), reply));

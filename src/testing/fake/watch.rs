@@ -35,7 +35,7 @@ pub(crate) struct FakeWatches {
     last_stream: StreamId,
     /// When those that are behind are served, if there are any.
     pub(crate) next_due: Option<Time>,
-    told: Vec<StreamResponse>,
+    responses: Vec<StreamResponse>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -84,8 +84,8 @@ impl FakeWatches {
     }
 
     /// What was told since this was last asked.
-    pub(crate) fn take_told(&mut self) -> Vec<StreamResponse> {
-        std::mem::take(&mut self.told)
+    pub(crate) fn take_responses(&mut self) -> Vec<StreamResponse> {
+        std::mem::take(&mut self.responses)
     }
 
     pub(crate) fn request(&mut self, id: StreamId, request: PbWatchRequestUnion, store: &Store, now: Time) {
@@ -136,7 +136,7 @@ impl FakeWatches {
                 PbWatchResponse { watch_id: NO_ID, ..reply }
             }
         };
-        self.told.push((id, reply));
+        self.responses.push((id, reply));
     }
 
     /// Tells the watches that are up to date of the changes of one transaction.
@@ -144,7 +144,7 @@ impl FakeWatches {
         for (stream, id, watch) in each(&mut self.streams) {
             if watch.progress == WatchProgress::Synced {
                 let events = watch.events(changes);
-                self.told.extend(tell(stream, id, events, revision));
+                self.responses.extend(tell(stream, id, events, revision));
             }
         }
     }
@@ -160,13 +160,13 @@ impl FakeWatches {
                 let compact_revision = store.compacted;
                 let reply =
                     PbWatchResponse { header, watch_id: id, canceled: true, compact_revision, ..Default::default() };
-                self.told.push((stream, reply));
+                self.responses.push((stream, reply));
                 continue;
             }
             let events = watch.events(store.since(watch.next));
             watch.next = store.revision + 1;
             watch.progress = WatchProgress::Synced;
-            self.told.extend(tell(stream, id, events, store.revision));
+            self.responses.extend(tell(stream, id, events, store.revision));
         }
     }
 }

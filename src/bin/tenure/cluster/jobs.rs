@@ -27,7 +27,7 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     /// Where their keys lie.
-    pub(crate) fn room(namespace: &str) -> String {
+    pub(crate) fn status_prefix(namespace: &str) -> String {
         format!("{}job/", Sessions::prefix(namespace))
     }
 
@@ -51,7 +51,10 @@ impl Jobs {
     }
 
     fn name_of<'a>(&self, kv: &'a KeyValue) -> Option<&'a str> {
-        kv.key_str().ok()?.strip_prefix(&Self::room(&self.namespace)).filter(|name| name.starts_with(&self.prefix))
+        kv.key_str()
+            .ok()?
+            .strip_prefix(&Self::status_prefix(&self.namespace))
+            .filter(|name| name.starts_with(&self.prefix))
     }
 
     /// Sets the time.

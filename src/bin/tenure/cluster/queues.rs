@@ -100,7 +100,7 @@ impl Place {
     }
 
     /// Its kind, with the number of a partition or of a pool, or how many of how many permits of a semaphore.
-    pub(crate) fn wish(&self) -> String {
+    pub(crate) fn request(&self) -> String {
         if self.member.is_some() {
             let partition = self.waiter.key().rsplit('/').nth(1).unwrap_or_default();
             return format!("{PARTITION} {partition}");

@@ -107,7 +107,7 @@ impl Reader {
 
     /// Returns the jobs whose names begin with `prefix`.
     pub(crate) async fn jobs(&self, prefix: &str) -> Jobs {
-        let found = self.range(&format!("{}{prefix}", Jobs::room(&self.namespace)), Values::Bring).await;
+        let found = self.range(&format!("{}{prefix}", Jobs::status_prefix(&self.namespace)), Values::Bring).await;
         let mut jobs = Jobs::new(&self.namespace, prefix);
         for kv in found.iter().flat_map(|(kvs, _)| kvs) {
             jobs.put(kv);

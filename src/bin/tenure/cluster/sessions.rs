@@ -76,24 +76,24 @@ impl Sessions {
     }
 
     /// Returns what it asks for, with its priority.
-    pub(crate) fn wish(&self, place: &Place) -> String {
+    pub(crate) fn request(&self, place: &Place) -> String {
         let priority = self.priority(place).map(|priority| format!(", priority {priority}"));
-        format!("{}{}", place.wish(), priority.unwrap_or_default())
+        format!("{}{}", place.request(), priority.unwrap_or_default())
     }
 }
 
 /// Returns the lease whose owner this key names.
 fn session_of(key: &str) -> Option<i64> {
-    let (room, lease) = key.rsplit_once('/')?;
-    let is_theirs = room.rsplit('/').next() == Some(SESSION);
+    let (prefix, lease) = key.rsplit_once('/')?;
+    let is_theirs = prefix.rsplit('/').next() == Some(SESSION);
     is_theirs.then(|| i64::from_str_radix(lease, 16).ok()).flatten()
 }
 
 /// Returns the candidate whose priority this key states, and the key.
 fn priority_of(key: &str) -> Option<(String, String)> {
     let (namespace, message) = key.split_once(&Sessions::prefix(""))?;
-    let (room, rest) = message.split_once('/')?;
-    PRIORITIES.contains(&room).then(|| (candidate_of(&format!("{namespace}{rest}")), key.to_owned()))
+    let (prefix, rest) = message.split_once('/')?;
+    PRIORITIES.contains(&prefix).then(|| (candidate_of(&format!("{namespace}{rest}")), key.to_owned()))
 }
 
 /// Returns a key of a queue up to its lease. That part stays when the candidate moves to the back.

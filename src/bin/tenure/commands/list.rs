@@ -88,7 +88,7 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
             [
                 if place.holds { "*" } else { "" }.to_owned(),
                 sessions.label(place).to_owned(),
-                sessions.wish(place),
+                sessions.request(place),
                 place.waiter.token().to_string(),
                 since.unwrap_or_else(dash),
                 format!("{:x}", place.waiter.lease()),

@@ -78,7 +78,7 @@ impl Reaper<'_> {
 
     async fn follow(&mut self) -> Result<Exit, Failure> {
         // A wrong address or password shows now, and not at the first crash.
-        let mut told = match self.probe().await {
+        let mut reported = match self.probe().await {
             Ok(()) => None,
             Err(failure) if failure.code == UNREACHABLE => Some(self.tell(failure, None)),
             Err(failure) => return Err(failure),
@@ -97,9 +97,9 @@ impl Reaper<'_> {
                 threads += usize::from(waits);
                 waits
             };
-            told = self.pass(wait).await.err().map(|failure| self.tell(failure, told.take()));
+            reported = self.pass(wait).await.err().map(|failure| self.tell(failure, reported.take()));
             if let Ok(Some(file)) =
-                timeout(if told.is_some() { RETRY_INTERVAL } else { SCAN_INTERVAL }, unlocked.recv()).await
+                timeout(if reported.is_some() { RETRY_INTERVAL } else { SCAN_INTERVAL }, unlocked.recv()).await
             {
                 threads -= 1;
                 self.settled.remove(&file);

@@ -21,13 +21,13 @@ pub(crate) struct Processes {
     pub(crate) id: Pid,
     /// `None` once the child is reaped, because the system may give its id to another process.
     all: Mutex<Option<Descendants>>,
-    told: OnceLock<Told>,
+    end_request: OnceLock<EndRequest>,
     reached: Mutex<Reached>,
 }
 
 /// The first request to end that the child has got from this process.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told {
+pub(crate) struct EndRequest {
     pub(crate) signal: Signal,
     pub(crate) at: Instant,
 }
@@ -43,7 +43,7 @@ impl Processes {
     /// Tells the child's group to end. Returns false if the child belongs to another user, as under `sudo`.
     pub(crate) fn tell(&self, signal: Signal) -> bool {
         if !self.has_child_ended() {
-            self.told.get_or_init(|| Told { signal, at: Instant::now() });
+            self.end_request.get_or_init(|| EndRequest { signal, at: Instant::now() });
         }
         let all = self.all();
         let Some(all) = all.as_ref() else { return true };
@@ -70,8 +70,8 @@ impl Processes {
         }
     }
 
-    pub(crate) fn told(&self) -> Option<Told> {
-        self.told.get().copied()
+    pub(crate) fn end_request(&self) -> Option<EndRequest> {
+        self.end_request.get().copied()
     }
 
     /// After the end of the child, sends SIGTERM to the processes whose turn has come.
@@ -94,7 +94,7 @@ impl Processes {
 
     /// Returns when to call it again. After a request to end, all processes stay remembered.
     pub(crate) fn remember_steps(&self) -> Duration {
-        self.all().as_ref().filter(|_| self.told().is_none()).map_or(Duration::MAX, Descendants::remember_steps)
+        self.all().as_ref().filter(|_| self.end_request().is_none()).map_or(Duration::MAX, Descendants::remember_steps)
     }
 
     pub(crate) fn spared(&self) -> Vec<Pid> {
@@ -135,7 +135,7 @@ impl Child {
         let process = command.process_group(0).spawn()?;
         let id = Pid::from_child(&process);
         let all = Mutex::new(Some(Descendants { group: Some(id), ..descendants }));
-        let processes = Arc::new(Processes { id, all, told: OnceLock::new(), reached: Mutex::default() });
+        let processes = Arc::new(Processes { id, all, end_request: OnceLock::new(), reached: Mutex::default() });
         Ok(Self { process, processes, news })
     }
 

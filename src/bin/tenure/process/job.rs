@@ -73,12 +73,12 @@ pub(crate) struct Job<'a> {
     /// When the processes were killed, because they did not end in time or after Ctrl-C.
     pub(crate) killed: Option<Instant>,
     /// The user knows that other processes outlive the command.
-    told_wait: bool,
+    has_noted_wait: bool,
     /// The signal that has stopped the command, until the command continues.
     stopped: Option<Signal>,
     /// SIGTSTP has arrived here, as after Ctrl-Z. This process stops as soon as the command has stopped.
     must_stop: bool,
-    told_stop: bool,
+    has_noted_stop: bool,
     terminal: Option<Terminal>,
     /// The command had the terminal when it ended.
     had_terminal: bool,
@@ -104,10 +104,10 @@ impl<'a> Job<'a> {
             end: None,
             hung_up: None,
             killed: None,
-            told_wait: false,
+            has_noted_wait: false,
             stopped: None,
             must_stop: false,
-            told_stop: false,
+            has_noted_stop: false,
             terminal,
             had_terminal: false,
             under,
@@ -176,10 +176,10 @@ impl<'a> Job<'a> {
             signals.forget_hang_up();
         }
         let received = signals.told_to_end();
-        if self.under.is_some() && (fatal.is_some() || received.is_some() || self.processes.told().is_some()) {
+        if self.under.is_some() && (fatal.is_some() || received.is_some() || self.processes.end_request().is_some()) {
             let is_supervised = received.is_some_and(|signal| signal != Signal::HUP);
             self.end = Some(CommandEnd { at: Instant::now(), is_supervised });
-            if self.processes.told().is_some_and(|told| told.signal != Signal::HUP) {
+            if self.processes.end_request().is_some_and(|request| request.signal != Signal::HUP) {
                 return;
             }
             match [Signal::INT, Signal::QUIT].into_iter().find(ended_by).filter(|_| self.had_terminal) {
@@ -199,13 +199,13 @@ impl<'a> Job<'a> {
                 break;
             }
             self.processes.tell_the_rest();
-            if !self.told_wait && end.at.elapsed() > SLOW_EXIT_THRESHOLD {
-                self.told_wait = true;
+            if !self.has_noted_wait && end.at.elapsed() > SLOW_EXIT_THRESHOLD {
+                self.has_noted_wait = true;
                 self.note("the command has ended; holding until its other processes have ended (Ctrl-C kills them)");
             }
             tokio::select! {
                 signal = signals.ending() => match signal {
-                    Signal::INT if self.told_wait => self.kill(),
+                    Signal::INT if self.has_noted_wait => self.kill(),
                     signal => self.tell(signal),
                 },
                 () = reach(self.kill_time()) => self.kill_as_overdue(),
@@ -218,7 +218,7 @@ impl<'a> Job<'a> {
 
     fn kill_time(&self) -> Option<Instant> {
         let under = self.under.filter(|_| self.killed.is_none())?;
-        kill_time(under.kill_after, self.processes.told().map(|told| told.at), self.end)
+        kill_time(under.kill_after, self.processes.end_request().map(|request| request.at), self.end)
     }
 
     fn kill(&mut self) {
@@ -279,9 +279,9 @@ impl<'a> Job<'a> {
     /// Says how long the command may be stopped, once for each stop.
     fn tell_stop(&mut self) {
         if let Some(UnderHold { hold, ttl, .. }) = self.under
-            && !self.told_stop
+            && !self.has_noted_stop
         {
-            self.told_stop = true;
+            self.has_noted_stop = true;
             let left = hold.deadline().remaining().saturating_sub(ask(ttl)).as_secs();
             self.note(format_args!("stopped; continue within {left} s, or the command is killed"));
         }
@@ -291,7 +291,7 @@ impl<'a> Job<'a> {
     /// asked, it has to ask again: others may need the terminal now.
     fn resume(&mut self) {
         self.must_stop = false;
-        self.told_stop = false;
+        self.has_noted_stop = false;
         if self.under.is_none_or(|under| under.hold.deadline().remaining() > KILL_MARGIN) {
             if let Some(terminal) = self.terminal.as_mut().filter(|_| terminal::is_for_command()) {
                 terminal.lend(self.processes.id);

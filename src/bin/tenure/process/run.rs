@@ -205,7 +205,7 @@ async fn watch(
     if was_lost {
         job.processes.kill();
     }
-    let was_told = job.processes.told().is_some();
+    let was_told = job.processes.end_request().is_some();
     let was_killed = job.killed.is_some();
     let exit = match Exit::of(job.finish(signals)?) {
         Exit::SUCCESS if was_killed => Exit::Code(LOST),

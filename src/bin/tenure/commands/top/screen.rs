@@ -18,7 +18,7 @@ use crate::printable::printable;
 const NAMED: usize = 12;
 
 /// The least width of the column for what an entry asks for.
-const WISH: usize = 13;
+const REQUEST_WIDTH: usize = 13;
 
 /// What does not change between two drawings.
 pub(crate) struct Screen {
@@ -138,7 +138,7 @@ impl Screen {
                 right((visible.start + at).to_string()),
                 Cell::from(if place.holds { "*" } else { "" }),
                 self.holder(model.sessions.label(place).to_owned(), place.holds),
-                Cell::from(printable(&model.sessions.wish(place)).into_owned()),
+                Cell::from(printable(&model.sessions.request(place)).into_owned()),
                 right(place.waiter.token().to_string()),
                 right(age(place, now)),
                 right(lease),
@@ -158,12 +158,15 @@ impl Screen {
             right("LEASE".into()),
             Cell::from("VALUE"),
         ]);
-        let wish = places[visible.clone()].iter().map(|place| model.sessions.wish(place).len()).fold(WISH, usize::max);
+        let request = places[visible.clone()]
+            .iter()
+            .map(|place| model.sessions.request(place).len())
+            .fold(REQUEST_WIDTH, usize::max);
         let widths = [
             Constraint::Length(4),
             Constraint::Length(1),
             Constraint::Fill(4),
-            Constraint::Length(u16::try_from(wish).unwrap_or(u16::MAX)),
+            Constraint::Length(u16::try_from(request).unwrap_or(u16::MAX)),
             Constraint::Length(9),
             Constraint::Length(6),
             Constraint::Length(14),

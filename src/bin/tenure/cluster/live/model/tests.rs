@@ -102,7 +102,7 @@ fn readers_hold_together_and_permits_until_they_run_out() {
     let permit = r#"{"identity":"x","kind":"semaphore","weight":1,"capacity":2}"#;
     model.apply(&[put("gpu/1-0", permit, 9), put("gpu/2-0", permit, 10), put("gpu/3-0", permit, 11)]);
     let queue = &model.names["gpu"].queue;
-    assert_eq!((queue.holding(), queue.waiting(), queue.places()[0].wish()), (2, 1, "semaphore 1/2".to_owned()));
+    assert_eq!((queue.holding(), queue.waiting(), queue.places()[0].request()), (2, 1, "semaphore 1/2".to_owned()));
 }
 
 /// A candidate's key contains its value. Its identity is in the key of its session.
@@ -225,7 +225,7 @@ fn partitions_of_one_name_share_a_line() {
         [("indexer", "member", 1, 0), ("indexer/*", "partition", 11, 1), ("indexer/lock", "mutex", 1, 0)]
     );
     assert_eq!(listed[1].identities(&model.sessions).collect::<Vec<_>>(), ["one", "two"]);
-    let partitions: Vec<_> = listed[1].places().map(Place::wish).collect();
+    let partitions: Vec<_> = listed[1].places().map(Place::request).collect();
     assert_eq!(partitions[9..], ["partition 9", "partition 10", "partition 10"]);
 }
 
