@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::client::requests::Requests;
 use crate::clock::wall_time;
 use crate::election::{Leader, Observations};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::group::MemberInfo;
 use crate::name::{Name, check_namespace};
 use crate::once::{JobStatus, read_status};
@@ -72,7 +72,7 @@ impl Viewer {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`], [`Error::InvalidOption`] for an invalid namespace, and an error if etcd does not answer.
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::InvalidOption`](crate::Error::InvalidOption) for an invalid namespace, and an error if etcd does not answer.
     ///
     /// # Cancel safety
     ///
@@ -85,7 +85,7 @@ impl Viewer {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`] and [`Error::InvalidOption`]. Later errors are the last item of the stream.
+    /// [`Error::InvalidName`](crate::Error::InvalidName) and [`Error::InvalidOption`](crate::Error::InvalidOption). Later errors are the last item of the stream.
     ///
     /// # Cancel safety
     ///

@@ -13,7 +13,7 @@ use crate::clock::{Moment, nap};
 use crate::engine::messages::{Cause, Deletion, End, LockRequest, PlaceEvent, PlaceId};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
-use crate::session::direct::handover::{OVERDUE, SealedKey};
+use crate::session::direct::handover::{DELETION_TIMEOUT, SealedKey};
 use crate::session::lease::Lease;
 use crate::sync::lock;
 
@@ -110,7 +110,8 @@ impl Status {
             }
             // By then, whoever got the receipt may have deleted the key.
             PlaceEvent::Left(_)
-                if self.has_sent_receipt && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= OVERDUE) =>
+                if self.has_sent_receipt
+                    && self.ended.is_some_and(|(_, at)| Moment::now().since(at) >= DELETION_TIMEOUT) =>
             {
                 self.deletion = Some(Deletion::Confirmed);
             }
