@@ -30,7 +30,7 @@ const SPARE: u32 = 8;
 const FIRST_SUCCESS: u32 = 10;
 
 /// If a status is kept for less, so is its first success. No daily job is forgotten so soon.
-const BRIEF_STATUS_THRESHOLD: Duration = Duration::from_secs(10 * 60);
+const BRIEF_STATUS_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// A change of a status at a time. It may be called several times.
 pub(super) trait StatusChange: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static {}
