@@ -304,3 +304,17 @@ async fn a_job_that_stops_because_its_terminal_has_gone_is_not_done() -> TestRes
     })
     .await
 }
+
+#[tokio::test]
+async fn a_job_that_ignores_the_end_of_its_terminal_is_done() -> TestResult {
+    on_etcd(async |world: &World| {
+        let script = r#"trap "" HUP; sleep 1.5; echo ready; read word; sleep 2"#;
+        let (mut typing, _keys) = in_terminal(world, &format!("exec {TENURE} once job slot -- sh -c '{script}'"))?;
+        typing.says("ready").await?;
+        typing.child.kill().await?;
+        let again = soon("the next try", world.session().await?.once("job").run("slot", async || ())).await?;
+        assert!(again.is_none());
+        crate::fleet::forget_all(world).await
+    })
+    .await
+}

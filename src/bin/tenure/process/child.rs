@@ -97,6 +97,11 @@ impl Processes {
         self.all().as_ref().filter(|_| self.end_request().is_none()).map_or(Duration::MAX, Descendants::remember_steps)
     }
 
+    /// Returns whether the child is known to ignore `signal`.
+    pub(crate) fn ignores(&self, signal: Signal) -> bool {
+        Descendant::read(self.id, None).is_some_and(|child| child.ignores(signal))
+    }
+
     pub(crate) fn spared(&self) -> Vec<Pid> {
         self.all().as_ref().map(Descendants::spared).unwrap_or_default()
     }

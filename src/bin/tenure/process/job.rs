@@ -70,6 +70,8 @@ pub(crate) struct Job<'a> {
     end: Option<CommandEnd>,
     /// When the last SIGHUP was passed on.
     hung_up: Option<Instant>,
+    /// The command ignored SIGHUP when the terminal was last seen. One that begins to do so later is cleaning up.
+    is_under_nohup: bool,
     /// When the processes were killed, because they did not end in time or after Ctrl-C.
     pub(crate) killed: Option<Instant>,
     /// The user knows that other processes outlive the command.
@@ -103,6 +105,7 @@ impl<'a> Job<'a> {
             child,
             end: None,
             hung_up: None,
+            is_under_nohup: false,
             killed: None,
             has_noted_wait: false,
             stopped: None,
@@ -133,8 +136,11 @@ impl<'a> Job<'a> {
                     Change::Stopped(signal) => self.stopped = Some(signal),
                 },
                 () = sleep(TERMINAL_RETRY_INTERVAL), if self.stopped.is_some_and(asks) => {}
-                // Somebody else may kill the command.
-                () = sleep(pause), if is_working => pause = self.processes.remember_steps(),
+                () = sleep(pause), if is_working => {
+                    self.note_nohup();
+                    // Somebody else may kill the command.
+                    pause = self.processes.remember_steps();
+                }
                 () = reach(kill_time) => self.kill_as_overdue(),
             }
             if let Some(signal) = self.stopped {
@@ -143,10 +149,23 @@ impl<'a> Job<'a> {
         }
     }
 
+    fn note_nohup(&mut self) {
+        let Some(terminal) = &self.terminal else { return };
+        let ignores = self.processes.ignores(Signal::HUP);
+        if !terminal.has_gone() {
+            self.is_under_nohup = ignores;
+        }
+    }
+
+    /// Returns the terminal if it has gone, and the command is not meant to outlive it.
+    fn lost_terminal(&self) -> Option<&Terminal> {
+        self.terminal.as_ref().filter(|terminal| terminal.has_gone() && !self.is_under_nohup)
+    }
+
     fn pass_on(&mut self, signal: Signal) {
         match signal {
             Signal::CONT => self.resume(),
-            Signal::HUP if self.terminal.as_ref().is_some_and(Terminal::has_gone) => self.tell(Signal::HUP),
+            Signal::HUP if self.lost_terminal().is_some() => self.tell(Signal::HUP),
             Signal::HUP => {
                 self.hung_up = Some(Instant::now());
                 self.processes.forward(Signal::HUP);
@@ -167,11 +186,9 @@ impl<'a> Job<'a> {
     fn after_command(&mut self, fatal: Option<i32>, signals: &Signals) {
         self.had_terminal = self.take_back();
         let ended_by = |signal: &Signal| fatal == Some(signal.as_raw());
-        if let Some(terminal) = self.terminal.as_ref().filter(|terminal| terminal.has_gone()) {
+        if self.lost_terminal().is_some_and(Terminal::is_lent) {
             // The kernel sends SIGHUP to the foreground, and perhaps not here.
-            if terminal.is_lent() {
-                signals.assume_hang_up();
-            }
+            signals.assume_hang_up();
         } else if self.hung_up.is_some_and(|at| at.elapsed() > RELOAD_THRESHOLD) && !ended_by(&Signal::HUP) {
             signals.forget_hang_up();
         }
