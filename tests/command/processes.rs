@@ -388,7 +388,7 @@ async fn nohup_protects_a_command_without_proc() -> TestResult {
 #[tokio::test]
 async fn a_step_that_its_parent_waits_for_ends_with_the_command() -> TestResult {
     on_etcd(async |world| {
-        let wrappers = ["setsid", "prlimit --locks=unlimited timeout 600"];
+        let wrappers = ["setsid --fork --wait", "prlimit --locks=unlimited timeout 600"];
         let cases = wrappers.into_iter().flat_map(|wrapper| ["-TERM", "-KILL", "lost"].map(|end| (wrapper, end)));
         let case = async |(name, (wrapper, end))| -> TestResult {
             // It has run for longer than the longest time between two looks for steps.
@@ -413,7 +413,9 @@ async fn a_step_that_its_parent_waits_for_ends_with_the_command() -> TestResult 
 async fn a_daemon_whose_parent_lives_is_spared_and_named() -> TestResult {
     on_etcd(async |world| {
         for then in ["wait", "sleep 600", "read word"] {
-            let script = format!(r#"exec 3<&0 bash -c 'setsid sh -c "echo \$\$; read word" <&3 & {then}; :'"#);
+            let script = format!(
+                r#"exec 3<&0 bash -c 'setsid env --default-signal sh -c "echo \$\$; read word" <&3 & {then}; :'"#
+            );
             let mut script = Script::start(words(world, &format!("lock name {PATIENT}")), &script)?;
             let daemon = script.running.line().await?;
             script.running.signal("-TERM").await?;
@@ -421,6 +423,23 @@ async fn a_daemon_whose_parent_lives_is_spared_and_named() -> TestResult {
             soon("it ends", script.running.child.wait()).await?;
             assert!(lives(&daemon), "{then}");
         }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn what_a_finished_step_has_left_in_its_session_is_spared() -> TestResult {
+    on_etcd(async |world| {
+        // Each sleep is longer than the longest time between two looks for steps.
+        let step = "setsid --fork --wait sh -c 'timeout 600 cat <&3 & echo $!; sleep 1.5'";
+        let script = format!("exec 3<&0; {step}; sleep 1.5; echo next step; sleep 600");
+        let mut script = Script::start(words(world, &format!("lock name {PATIENT}")), &script)?;
+        let daemon = script.running.line().await?;
+        script.running.says("next step").await?;
+        script.running.signal("-TERM").await?;
+        soon("it ends", script.running.child.wait()).await?;
+        assert!(lives(&daemon));
         Ok(())
     })
     .await

@@ -110,7 +110,7 @@ impl Descendants {
     pub(crate) fn remember_steps(&self) -> Duration {
         let begun = Instant::now();
         self.find_steps();
-        self.steps.borrow_mut().keep_leaders();
+        self.steps.borrow_mut().forget_finished(self.session);
         (100 * begun.elapsed()).clamp(STEPS_INTERVAL, 10 * STEPS_INTERVAL)
     }
 

@@ -61,8 +61,9 @@ impl Descendant {
         self.parent.and_then(program).is_some_and(|parent| Some(parent) == program(getpid()))
     }
 
-    pub(super) fn is_shell(&self) -> bool {
-        program(self.id).is_some_and(|program| program.to_string_lossy().ends_with("sh"))
+    pub(super) fn may_be_shell(&self) -> bool {
+        let endings = ["sh", "ksh93", "busybox", " (deleted)"];
+        program(self.id).is_none_or(|program| endings.iter().any(|end| program.to_string_lossy().ends_with(end)))
     }
 
     pub(crate) fn ignores(&self, signal: Signal) -> bool {

@@ -2,16 +2,21 @@
 //!
 //! 1. A child in the session of its parent belongs where the parent does, also if `runuser` has reset its mark.
 //! 2. A child in a session of its own is a *step* if its parent plainly waits for it, as `su -c` does: the parent is in `wait`, has
-//!    no other child, and has not started it in the background. Any other may be a daemon, and is spared.
+//!    no other child, and is no shell, which waits for its background jobs in the same way. Any other may be a daemon, and is spared.
 //! 3. A process forgets a parent that has ended. So what was found is remembered, with its start time, since ids are used again.
+//! 4. What a finished step has left in its session is a daemon.
 
 use std::fs;
+use std::path::Path;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::Pid;
 
 use super::stat::Descendant;
 
-#[derive(Clone, Debug, Default)]
+/// Bounds the cost for a program with thousands of threads.
+const THREAD_LIMIT: usize = 64;
+
+#[derive(Debug, Default)]
 pub(super) struct Steps {
     pub(super) found: Vec<Descendant>,
     pub(super) spared: Vec<Descendant>,
@@ -43,25 +48,25 @@ impl Steps {
         self.spared.retain(|spared| !self.found.iter().any(|found| found.is(spared)));
     }
 
-    /// Forgets all but the leaders of groups. While the command runs, the others may yet become daemons.
-    pub(super) fn keep_leaders(&mut self) {
-        self.found.retain(|found| found.group == found.id.as_raw_nonzero().get());
+    /// Forgets the sessions of finished steps. A step that was interrupted is not finished until its parent has reaped it.
+    pub(super) fn forget_finished(&mut self, session_of_command: i32) {
+        let has_leader = |session: i32| Path::new(&format!("/proc/{session}")).exists();
+        self.found.retain(|found| found.session == session_of_command || has_leader(found.session));
     }
 }
 
 fn waits_for(parent: &Descendant, child: &Descendant) -> bool {
-    // A shell lets its background commands ignore these signals.
-    let is_background = parent.is_shell() && (child.ignores(Signal::INT) || child.ignores(Signal::QUIT));
     let is_only_child = || children(parent.id) == [child.id];
     let is_waiting =
         || fs::read(format!("/proc/{}/wchan", parent.id.as_raw_nonzero())).is_ok_and(|at| at == b"do_wait");
     // Twice, since the parent may start or reap another child meanwhile.
-    !is_background && is_only_child() && is_waiting() && is_only_child()
+    !parent.may_be_shell() && is_only_child() && is_waiting() && is_only_child()
 }
 
-/// Returns the children of a process's first thread.
 fn children(parent: Pid) -> Vec<Pid> {
-    let listed =
-        fs::read_to_string(format!("/proc/{0}/task/{0}/children", parent.as_raw_nonzero())).unwrap_or_default();
+    let threads = fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero())).into_iter().flatten().flatten();
+    let lists = threads.take(THREAD_LIMIT).filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
+    // A space follows each id.
+    let listed: String = lists.collect();
     listed.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
 }
