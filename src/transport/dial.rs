@@ -88,7 +88,7 @@ impl<'a> Dials<'a> {
     }
 
     /// Returns whether one address may stand for several members.
-    fn may_be_balanced(&self) -> bool {
+    pub(super) fn may_be_balanced(&self) -> bool {
         !self.route.members.is_direct()
     }
 

@@ -95,8 +95,8 @@ impl<'a> Search<'a> {
         let begun = Instant::now();
         let mut next_dial = begun + HEAD_START;
         let mut others_at = Some(if self.dials.in_use().is_some() { begun } else { begun + GIVEN_HEAD_START });
-        // Each redial makes it longer by a third. That makes seven connections in the 5 s of a request: if one of three members
-        // behind a balancer hangs, all of them reach it once in 2,187 times.
+        // Each redial makes it longer, so that about seven connections begin in the 5 s of a request, with one address or with
+        // several. If one of three members behind a balancer hangs, all of them reach it once in 2,187 times.
         let mut redial_pause = RETRY_INTERVAL.max(self.dials.head_start() / 4);
         let mut next_redial = begun + redial_pause;
         while !self.is_at_the_end() {
@@ -130,7 +130,8 @@ impl<'a> Search<'a> {
                 () = sleep_until(next_redial) => {
                     if let Some(dial) = self.dials.next_redial(&mut self.dialled) {
                         self.redials.push(self.attempt(dial));
-                        redial_pause += redial_pause / 3;
+                        let balancers = if self.dials.may_be_balanced() { self.dialled.len() } else { 1 };
+                        redial_pause += redial_pause.mul_f64(balancers as f64 / 3.0);
                     }
                     next_redial = Instant::now() + redial_pause;
                 }
