@@ -41,6 +41,8 @@ pub(crate) async fn run(plan: &Plan) {
     };
     let watching = tokio::spawn(watch_vacancies(plan.service.load));
     tokio::join!(deploying, join_all(plan.events.iter().map(inflict)));
+    // An overload lasts until its backlog is worked off.
+    WORLD.capacity.work(0).await;
     sleep(RECOVERY).await;
     watching.abort();
 
