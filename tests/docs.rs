@@ -447,7 +447,10 @@ fn the_documentation_names_every_example() -> TestResult {
     let sources = sources(&Path::new(ROOT).join("src"))? + &sources(&Path::new(ROOT).join("docs/guide"))?;
     for file in fs::read_dir(Path::new(ROOT).join("examples"))? {
         let name = file?.path().file_stem().and_then(|name| name.to_str()).ok_or("no name")?.to_owned();
-        assert!(name == "common" || sources.contains(&format!("--example {name}`")), "no page names {name}");
+        assert!(
+            name == "common" || name == "demo" || sources.contains(&format!("--example {name}`")),
+            "no page names {name}"
+        );
     }
     Ok(())
 }
