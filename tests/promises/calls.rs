@@ -232,18 +232,16 @@ const WITHOUT_COLUMN: [(&str, &str); 7] = [
 #[test]
 fn the_table_has_every_public_call_that_waits() {
     let mut public = BTreeSet::new();
-    let mut owner = "";
     for line in include_str!("../interface/api.txt").lines() {
-        if let Some((_, header)) = line.split_once("impl").filter(|_| !line.contains(" fn ")) {
-            let mut words = header.split(' ').skip(1).filter(|word| !word.ends_with('>') || word.contains('<'));
-            owner = words.next().and_then(|name| name.split('<').next()).unwrap_or_default();
-        }
-        let Some((before, signature)) = line.split_once(" fn ") else { continue };
+        let Some((before, signature)) = line.split_once(" fn tenure::") else { continue };
+        let (path, _) = signature.trim_start_matches("testing::").split_once('(').unwrap();
+        let (owner, rest) = path.split_once('<').unwrap_or((path, ""));
+        let method = rest.split_once(">::").and_then(|(_, method)| method.split('<').next());
+        let name = method.map_or(owner.to_owned(), |method| format!("{owner}::{method}"));
         let returned = signature.rsplit_once(") -> ").map_or("", |(_, returned)| returned);
         let awaited = ["Future", "Stream", "Receiver<", "Lost", "RevocationRequested", "Observations", "Members"];
         if before.ends_with("async") || awaited.iter().any(|awaited| returned.contains(awaited)) {
-            let name = signature.split(['<', '(']).next().unwrap_or_default();
-            public.insert(if line.starts_with(' ') { format!("{owner}::{name}") } else { name.to_owned() });
+            public.insert(name);
         }
     }
     public.retain(|name| !WITHOUT_COLUMN.iter().any(|(start, _)| name.starts_with(start)));
