@@ -102,13 +102,13 @@ async fn a_try_for_a_while_that_loses_its_turn_queues_again() -> TestResult {
         for key in [holder.key(), &own, last.key()] {
             world.client().delete(key, None).await?;
         }
-        // Its session hears of deletions in their order.
-        let next = common::soon("the last deletion is heard of", next).await??;
+        // A read may grant this lock. But its loss comes over the watch stream, after the earlier deletions.
+        let next = common::soon("the other lock is granted", next).await??;
+        world.client().delete(next.key(), None).await?;
+        common::soon("the last deletion is heard of", next.lost()).await;
         let guard = common::soon("it queues again", waiting).await?.expect("it is free, and there is time");
         assert_ne!(guard.key(), own);
-        for guard in [guard, next] {
-            guard.unlock().await?;
-        }
+        guard.unlock().await?;
         Ok(())
     })
     .await
