@@ -28,6 +28,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
 use tenure::etcd_client::{Client, GetOptions, Permission, PermissionType};
 use tenure::testing::{Error, Etcd, FakeEtcd};
 use tenure::{Guard, Session, SessionBuilder, Ticket};
@@ -88,17 +89,23 @@ pub(crate) async fn on_etcd(test: impl AsyncFnOnce(&World) -> TestResult) -> Tes
 pub(crate) async fn on_both(test: impl AsyncFn(&World) -> TestResult + Sync) -> TestResult {
     on_etcd(&test).await?;
     println!("passed on etcd; now on FakeEtcd");
+    on_paused_clock(&|etcd| {
+        Box::pin(async {
+            let world = World::new(tasks(), Backend::Fake(etcd)).await?;
+            test(&world).await?;
+            world.check_that_nothing_is_left().await
+        })
+    })
+}
+
+/// The test is boxed, so that the thread and the runtime are compiled once.
+fn on_paused_clock<'a>(test: &(dyn Fn(FakeEtcd) -> LocalBoxFuture<'a, TestResult> + Sync)) -> TestResult {
     let on_fake = || {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
         let etcd = FakeEtcd::new();
         // Without it, a task that locks and unlocks in a loop would stop the clock.
         etcd.latency(Duration::from_millis(1));
-        let passed = runtime.block_on(async {
-            let world = World::new(tasks(), Backend::Fake(etcd)).await?;
-            test(&world).await?;
-            world.check_that_nothing_is_left().await
-        });
-        passed.map_err(|error| error.to_string())
+        runtime.block_on(test(etcd)).map_err(|error| error.to_string())
     };
     let passed = thread::scope(|scope| scope.spawn(on_fake).join());
     Ok(passed.unwrap_or_else(|panic| resume_unwind(panic))?)
