@@ -8,6 +8,7 @@ use std::{env, fs};
 
 use crate::common::port::Port;
 use crate::common::{LIMIT, TestResult, soon, until};
+use futures_util::{TryStreamExt as _, stream};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tenure::testing::Etcd;
@@ -56,8 +57,8 @@ fn command(example: &str) -> Command {
 #[tokio::test]
 async fn every_example_that_ends_by_itself_succeeds() -> TestResult {
     let port = Port::reserve()?;
-    for example in all().iter().filter(|name| !APART.contains(&name.as_str())) {
-        let mut command = command(example);
+    let run = async |example: String| {
+        let mut command = command(&example);
         if example == "metrics" {
             // Something else may use its own port.
             command.arg(port.address.to_string());
@@ -65,8 +66,10 @@ async fn every_example_that_ends_by_itself_succeeds() -> TestResult {
         let output = timeout(LIMIT, command.output()).await??;
         assert!(output.status.success(), "{example}: {}", String::from_utf8_lossy(&output.stderr));
         assert!(!output.stdout.is_empty(), "{example} shows nothing");
-    }
-    Ok(())
+        Ok(())
+    };
+    let examples = all().into_iter().filter(|name| !APART.contains(&name.as_str()));
+    stream::iter(examples.map(Ok)).try_for_each_concurrent(2, &run).await
 }
 
 #[test]
