@@ -175,7 +175,7 @@ pub enum Loss {
     Expired,
     /// etcd no longer knows the lease: an operator revoked it, or etcd expired it too early, for example after its
     /// leader was frozen. It also stands for [`Rewound`](Self::Rewound) if etcd is too slow to show that within half a
-    /// second: the hold ends without waiting for the exact reason.
+    /// second, or if the request for a lock is the first to miss the lease: the hold ends without waiting for the exact reason.
     #[error("the lease was revoked")]
     Revoked,
     /// Somebody else deleted the key of the hold. The lease is alive.
