@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 
 /// The last second of the year 9999, as a Unix time. Later dates have no text.
-const LATEST: Duration = Duration::from_secs(253_402_300_799);
+const LATEST_DATE: Duration = Duration::from_secs(253_402_300_799);
 
 /// A time from 1970 to 9999.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ impl Date {
     }
 
     pub(super) fn plus(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(duration).min(LATEST))
+        Self(self.0.saturating_add(duration).min(LATEST_DATE))
     }
 
     /// Returns the time from `earlier` to here, or zero.

@@ -290,12 +290,12 @@ impl World {
             Output::Unwatch(key) => session.stream.unwatch(&key),
             Output::Ask(key, created, seal) => session.asked.push((key, created, seal)),
             Output::Unask(key) => session.asked.retain(|(asked, ..)| *asked != key),
-            Output::Tell(id, event) => self.told(s, id, &event),
+            Output::Tell(id, event) => self.on_place_event(s, id, &event),
             Output::EndLease(_) => {}
         }
     }
 
-    fn told(&mut self, s: usize, id: PlaceId, event: &PlaceEvent) {
+    fn on_place_event(&mut self, s: usize, id: PlaceId, event: &PlaceEvent) {
         self.check_event(s, id, event);
         if matches!(event, PlaceEvent::Entered { .. }) {
             self.sessions[s].part = None;

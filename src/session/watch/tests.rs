@@ -28,8 +28,8 @@ fn who_comes_again_hears_of_the_last_deletion() {
     watches.changed(id, vec![(key.clone(), 12)]);
     watches.unwatch(&key, &watcher);
     watches.changed(id, vec![(key.clone(), 15)]);
-    let told = watches.watch(&key, Scope::Key, None, watcher.clone());
-    assert!(matches!(told, Some(Notice::Covered { from: 10, deleted: Some(15), .. })), "{told:?}");
+    let notice = watches.watch(&key, Scope::Key, None, watcher.clone());
+    assert!(matches!(notice, Some(Notice::Covered { from: 10, deleted: Some(15), .. })), "{notice:?}");
 }
 
 /// It could not tell which keys were deleted before.
@@ -40,8 +40,8 @@ fn a_watch_of_a_prefix_covers_a_later_watcher_from_its_last_deletion_on() {
     let Some(Sending::Create { id, .. }) = watches.next_request(Instant::now()) else { panic!("it is asked for") };
     watches.started(id, 10);
     watches.changed(id, vec![(key.clone(), 12)]);
-    let told = watches.watch(&key, Scope::Deletions, None, watcher);
-    assert!(matches!(told, Some(Notice::Covered { from: 12, deleted: None, .. })), "{told:?}");
+    let notice = watches.watch(&key, Scope::Deletions, None, watcher);
+    assert!(matches!(notice, Some(Notice::Covered { from: 12, deleted: None, .. })), "{notice:?}");
 }
 
 /// Each event costs etcd and the client more than a new watch would.

@@ -352,11 +352,11 @@ impl<'a> Job<'a> {
 }
 
 /// Returns when the processes are killed, given when the command was told to end, and how it has ended.
-fn kill_time(kill_after: Option<Duration>, told: Option<Instant>, end: Option<CommandEnd>) -> Option<Instant> {
+fn kill_time(kill_after: Option<Duration>, requested: Option<Instant>, end: Option<CommandEnd>) -> Option<Instant> {
     match kill_after {
         // As with `timeout`.
         Some(Duration::ZERO) => None,
-        Some(time) => told.or(end.map(|end| end.at))?.checked_add(time),
+        Some(time) => requested.or(end.map(|end| end.at))?.checked_add(time),
         None => end.filter(|end| !end.is_supervised).map(|end| end.at + DEFAULT_KILL_AFTER),
     }
 }
@@ -380,16 +380,18 @@ mod tests {
 
     #[test]
     fn only_kill_after_bounds_the_command_itself_and_what_follows_a_signal() {
-        let told = Instant::now();
-        let at = told + Duration::from_secs(5);
+        let requested = Instant::now();
+        let at = requested + Duration::from_secs(5);
         let ends = [None, Some(CommandEnd { at, is_supervised: false }), Some(CommandEnd { at, is_supervised: true })];
         let seconds = |kill_after: Option<u64>, since| {
-            ends.map(|end| kill_time(kill_after.map(Duration::from_secs), since, end).map(|at| (at - told).as_secs()))
+            ends.map(|end| {
+                kill_time(kill_after.map(Duration::from_secs), since, end).map(|at| (at - requested).as_secs())
+            })
         };
-        assert_eq!(seconds(None, Some(told)), [None, Some(35), None]);
-        assert_eq!(seconds(Some(60), Some(told)), [Some(60); 3]);
+        assert_eq!(seconds(None, Some(requested)), [None, Some(35), None]);
+        assert_eq!(seconds(Some(60), Some(requested)), [Some(60); 3]);
         assert_eq!(seconds(Some(60), None), [None, Some(65), Some(65)]);
-        assert_eq!(seconds(Some(0), Some(told)), [None; 3]);
-        assert_eq!(seconds(Some(u64::MAX), Some(told)), [None; 3]);
+        assert_eq!(seconds(Some(0), Some(requested)), [None; 3]);
+        assert_eq!(seconds(Some(u64::MAX), Some(requested)), [None; 3]);
     }
 }

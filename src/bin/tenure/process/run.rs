@@ -55,8 +55,8 @@ pub(crate) async fn command(
     }
     match hold {
         Hold::Slot(slot) if exit != Exit::SUCCESS => {
-            let told = if ended.was_told_to_end { "the command was told to end: " } else { "" };
-            slot.fail(format!("{told}exit code {}", exit.code())).await;
+            let preface = if ended.was_told_to_end { "the command was told to end: " } else { "" };
+            slot.fail(format!("{preface}exit code {}", exit.code())).await;
             Ok(exit)
         }
         // Two preferred candidates whose commands fail would otherwise resign for each other for ever.
@@ -85,8 +85,8 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
         output.note(format_args!("{name}: the command has ended, but the lock was not released: {why}"));
         return Ok(exit);
     }
-    let told = "the command has ended, but this is not recorded, so the slot may run again";
-    let failure = Failure::new(LOST, format_args!("{name}: {told}: {why}"));
+    let preface = "the command has ended, but this is not recorded, so the slot may run again";
+    let failure = Failure::new(LOST, format_args!("{name}: {preface}: {why}"));
     if exit == Exit::by(Signal::INT) {
         output.failure(&failure);
         return Ok(exit);

@@ -74,12 +74,12 @@ impl Watchdog {
 impl WatchdogConfig {
     fn run(mut self, over: &AtomicBool) -> Escalation {
         let mut done = Escalation::Nothing;
-        let mut told = None;
+        let mut last_deadline = None;
         while !over.load(Ordering::Acquire) {
             let deadline = self.hold.deadline();
             let remaining = deadline.remaining();
-            if told != Some(deadline) {
-                told = Some(deadline);
+            if last_deadline != Some(deadline) {
+                last_deadline = Some(deadline);
                 // Later than the watchdog itself, which may hear of a renewal in the last moment.
                 self.kill_helper.allow(self.processes.id, remaining.saturating_sub(KILL_MARGIN / 2));
             }

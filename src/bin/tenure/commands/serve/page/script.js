@@ -147,7 +147,7 @@ function fill(table, entries, cells) {
 }
 
 // What an entry of a queue asks for, in the words of `tenure show`.
-function wish({ kind, numbers, number, priority }) {
+function lockRequest({ kind, numbers, number, priority }) {
   if (numbers) return number === undefined ? "any number" : `number ${number}`;
   return priority ? `${kind}, priority ${priority}` : kind;
 }
@@ -184,7 +184,7 @@ async function details() {
     const lease = entry.remove ? `none; to remove the key: ${entry.remove}` : entry.lease;
     const who = entry.remove ? "(key without a lease)" : entry.identity;
     const left = entry.ttl && `${duration(entry.remaining)} of ${duration(entry.ttl)}`;
-    return [entry.holds ? "★" : "", who, wish(entry), entry.token, since, lease, left, entry.value];
+    return [entry.holds ? "★" : "", who, lockRequest(entry), entry.token, since, lease, left, entry.value];
   });
 }
 
