@@ -32,7 +32,7 @@ fn built() -> PathBuf {
         for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_package)) {
             cargo.env_remove(name);
         }
-        let built = cargo.args(["build", "--quiet", "--examples"]).current_dir(ROOT).status();
+        let built = cargo.args(["build", "--quiet", "--examples", "--profile=test"]).current_dir(ROOT).status();
         assert!(built.expect("cargo is there").success());
         let test = env::current_exe().expect("it has a path");
         test.ancestors().nth(2).expect("below the profile's directory").join("examples")
@@ -69,7 +69,7 @@ async fn every_example_that_ends_by_itself_succeeds() -> TestResult {
         Ok(())
     };
     let examples = all().into_iter().filter(|name| !APART.contains(&name.as_str()));
-    stream::iter(examples.map(Ok)).try_for_each_concurrent(2, &run).await
+    stream::iter(examples.map(Ok)).try_for_each_concurrent(3, &run).await
 }
 
 #[test]
