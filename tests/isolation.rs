@@ -112,6 +112,7 @@ fn a_blocked_runtime_costs_an_isolated_session_nothing() -> TestResult {
 
 /// The deadline is a matter of the clock, and of nobody who runs: without renewals it passes on a blocked runtime too.
 #[test]
+#[ignore = "long"]
 fn the_deadline_passes_though_the_runtime_is_blocked() -> TestResult {
     let (outer, inner) = (runtime(1), runtime(1));
     let _counted = outer.block_on(THREADS.read());
@@ -159,6 +160,7 @@ fn the_deadline_passes_though_the_runtime_is_blocked() -> TestResult {
 
 /// A session that nobody serves must not keep its lease for ever: whoever waits would wait for a process that is gone.
 #[test]
+#[ignore = "long"]
 fn an_isolated_session_ends_with_its_runtime() -> TestResult {
     for shuts_down in [Runtime::shutdown_background, drop] {
         let (outer, inner) = (runtime(1), runtime(1));
@@ -220,6 +222,7 @@ async fn thread_and_connection_end_with_the_session() -> TestResult {
 /// It wakes a worker, in case another one is blocked.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "long"]
 fn the_sessions_of_a_runtime_share_one_thread_that_ends_with_the_last() -> TestResult {
     let outer = runtime(1);
     let _alone = outer.block_on(THREADS.write());

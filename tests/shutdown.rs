@@ -77,6 +77,7 @@ fn seconds(printed: &str) -> TestResult<Duration> {
 
 /// As by a guard in a static.
 #[test]
+#[ignore = "long"]
 fn what_is_dropped_after_its_runtime_is_told_of() -> TestResult {
     let [_, outer] = runtimes();
     for inner in runtimes() {
@@ -102,6 +103,7 @@ fn what_is_dropped_after_its_runtime_is_told_of() -> TestResult {
 
 /// As by a `main` that returns: tasks are dropped with what they own, in whatever order.
 #[test]
+#[ignore = "long"]
 fn what_is_dropped_with_its_runtime_is_told_of() -> TestResult {
     let [_, outer] = runtimes();
     for (kind, inner) in ["one", "many"].into_iter().zip(runtimes()) {

@@ -1,4 +1,5 @@
-//! Random faults on a real cluster: the promises hold for real processes, too.
+//! Random faults on a real cluster: the promises hold for real processes, too. It runs only with `--ignored` or
+//! `--include-ignored`.
 //!
 //! Four worker processes use every kind of lock, several locks at once, numbers, elections with and without priorities,
 //! transfers, requests to release and observers. The commands `tenure` and `etcdctl` take part.

@@ -334,6 +334,7 @@ async fn signals_are_forwarded() -> TestResult {
 
 /// While etcd is away, the lock cannot be released, and nothing can be recorded. An operator may end the wait for it.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_signal_after_the_end_of_the_command_does_not_change_its_exit_code() -> TestResult {
     on_etcd(async |world: &World| {
         let start = |args: &[&str]| {
@@ -515,6 +516,7 @@ async fn commands_do_not_overlap_when_etcd_stands_still() -> TestResult {
 
 /// A quarter of the TTL before the deadline the command is asked to end, and may do so in good order.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_command_is_asked_before_it_is_killed() -> TestResult {
     on_etcd(async |world: &World| {
         let log = Log::new()?;

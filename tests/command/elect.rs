@@ -94,6 +94,7 @@ async fn flags_that_would_have_no_effect_are_refused() -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_sidecar_stays_through_an_outage_at_its_start_and_one_in_its_term() -> TestResult {
     on_etcd(async |world: &World| {
         let port = Port::reserve()?;

@@ -163,6 +163,7 @@ async fn a_close_during_a_release_causes_no_warning() -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_slow_member_is_not_taken_for_an_expired_lease_or_for_a_proxy() -> TestResult {
     let (log, _listening) = listen();
     let etcd = Etcd::start().await?;

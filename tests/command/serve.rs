@@ -217,6 +217,7 @@ async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
 
 /// The browser reports no error for a connection that is only silent.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn the_page_says_that_it_is_cut_off_from_a_silent_server() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -471,6 +472,7 @@ async fn delete_all(world: &World, lease: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn five_thousand_names_can_be_searched() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {

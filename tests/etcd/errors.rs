@@ -156,6 +156,7 @@ async fn a_short_patience_outlasts_slow_options() -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn patience_is_for_all_steps_of_opening_together() -> TestResult {
     const PATIENCE: Duration = Duration::from_secs(8);
     const SLOW: Duration = Duration::from_secs(3);

@@ -71,6 +71,7 @@ fn lines(log: &Log, text: &str) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_session_without_a_working_way_warns_once_and_keeps_its_lease() -> TestResult {
     let log = Log::default();
     let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
@@ -114,6 +115,7 @@ async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
 
 /// A connection is pinged after 5 s of silence, as after a restart of etcd. If it ended, all answers on their way would be lost.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {
     let world = World::on(Etcd::start().await?).await?;
     let way = world.detour()?;
@@ -140,6 +142,7 @@ async fn frozen_client(world: &World) -> TestResult<(Client, WatchStream, [Detou
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_stream_moves_to_a_member_that_returns_after_a_search_has_failed() -> TestResult {
     let world = World::on(Etcd::start().await?).await?;
     let (mut client, mut watch, ways) = frozen_client(&world).await?;

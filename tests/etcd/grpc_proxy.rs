@@ -129,6 +129,7 @@ async fn a_hold_outlives_its_ttl() -> TestResult {
 /// If the proxy gets no answer to its own renewal for 6 s, it answers with the seconds that remain. After a restart of the proxy,
 /// that is the first reply of a stream.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult {
     const TTL: Duration = Duration::from_secs(20);
     let log = Log::default();

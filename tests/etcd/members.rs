@@ -147,11 +147,13 @@ enum Authentication {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_cluster_that_has_moved_is_found_again() -> TestResult {
     moves(Authentication::Off).await
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_cluster_that_has_moved_is_found_again_with_a_password() -> TestResult {
     moves(Authentication::On).await
 }
@@ -174,6 +176,7 @@ async fn a_learner_among_the_endpoints_fails_nothing() -> TestResult {
 
 /// A client without a session has no lease. Its proof is the member that has joined while it was connected.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_client_without_a_session_follows_a_cluster_that_moves() -> TestResult {
     let first = Member::first().await?;
     let client = connect_client(&first.address, || Ok(tenure::connect_options())).await?;

@@ -286,6 +286,7 @@ async fn a_session_without_tls_options_trusts_the_roots_of_the_system() -> TestR
 
 /// With TLS 1.3, the refusal of a client certificate races with the end of the connection.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_wrong_certificate_is_never_transient_although_a_member_is_down() -> TestResult {
     let etcd = Secure::start("127.0.0.1", &["--client-cert-auth", "--trusted-ca-file=ca.pem"], |_| ()).await?;
     let down = Port::reserve()?;

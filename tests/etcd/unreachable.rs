@@ -61,6 +61,7 @@ async fn says(endpoints: &[String], what: &[&str]) -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn all_endpoints_are_named() -> TestResult {
     let closed = [Port::reserve()?, Port::reserve()?];
     says(&closed.each_ref().map(|port| port.address.to_string()), &["connection refused"]).await?;

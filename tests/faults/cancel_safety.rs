@@ -167,6 +167,7 @@ async fn a_dropped_acquisition_leaves_the_queue_to_the_next() -> TestResult {
 
 /// The last moment is the worst: the hold is granted, and nobody is there to take it.
 #[tokio::test]
+#[ignore = "long"]
 async fn an_acquisition_dropped_at_its_grant_leaves_the_hold_to_the_next() -> TestResult {
     on_both(async |world: &World| {
         let ways: Vec<Way> = WAYS.into_iter().filter(|(way, ..)| waits(way)).collect();
@@ -359,6 +360,7 @@ async fn several_locks_dropped_when_the_one_is_free_give_back_all() -> TestResul
 
 /// For `lock` beside a clone's: see `a_clone_dropped_at_any_poll_leaves_the_other_its_place` in `reentrant`.
 #[tokio::test]
+#[ignore = "long"]
 async fn an_owner_s_dropped_try_leaves_its_clone_the_place() -> TestResult {
     on_both(async |world: &World| {
         for ([holding, session, other], limited, drops) in cases(world, &[false, true]).await? {

@@ -28,6 +28,7 @@ async fn in_jeopardy(session: &Session, detour: &Detour) -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_leader_elected_in_jeopardy_keeps_its_term_and_starts_when_renewals_pass() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
@@ -60,6 +61,7 @@ async fn a_leader_elected_in_jeopardy_keeps_its_term_and_starts_when_renewals_pa
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn work_under_a_lock_and_a_job_begin_when_renewals_pass() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;

@@ -174,6 +174,7 @@ async fn a_wait_goes_on_with_one_of_three_members_dead() -> TestResult {
 
 /// A frozen member keeps its connections and says nothing: whatever was asked of it is asked of another.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_wait_goes_on_with_one_of_three_members_frozen() -> TestResult {
     on(Etcd::cluster(3), async |world: &World| {
         let (one, other) = (world.session().await?, world.session().await?);
@@ -190,6 +191,7 @@ async fn a_wait_goes_on_with_one_of_three_members_frozen() -> TestResult {
 /// A client of the user's own may have no time limit, no keep-alive and require no leader: then a stream to a frozen
 /// member breaks by nothing but our own doubt.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_wait_goes_on_where_the_users_client_has_no_time_limits() -> TestResult {
     on(Etcd::cluster(3), async |world: &World| {
         let leader = world.etcd.leader().await?;
@@ -271,6 +273,7 @@ async fn a_wait_goes_on_where_the_watches_are_at_a_member_that_is_cut_off() -> T
 
 /// What was granted, and not heard of, is nobody's.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_lease_whose_grant_is_not_heard_of_is_given_back() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;

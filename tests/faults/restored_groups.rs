@@ -287,6 +287,7 @@ async fn leads(seen: &mut Observations, value: &str) -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_viewer_sees_who_leads_now() -> TestResult {
     for way in WAYS {
         on_etcd(async |world: &World| {
@@ -400,6 +401,7 @@ impl Documents {
 
 /// A proxy keeps the command's watch open over the rewind.
 #[tokio::test]
+#[ignore = "long"]
 async fn top_shows_what_there_is() -> TestResult {
     for is_proxied in [false, true] {
         on_etcd(async |world: &World| {

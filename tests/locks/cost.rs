@@ -85,6 +85,7 @@ async fn an_uncontended_permit_is_one_request_and_its_release_is_one() -> TestRe
 
 /// However many wait.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_release_wakes_as_many_as_there_are_permits_at_most() -> TestResult {
     on_etcd(async |world: &World| {
         let mut holding = Vec::new();
@@ -216,6 +217,7 @@ async fn a_short_hold_makes_no_watch() -> TestResult {
 
 /// A hand-off needs no read: whoever is behind the next looks once, and knows by that when its own turn comes.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_hand_off_adds_one_read_at_most() -> TestResult {
     on_etcd(async |world: &World| {
         let mut guard = world.session().await?.mutex("name").lock().await?;

@@ -401,6 +401,7 @@ async fn without_an_etcd_the_error_comes_within_the_time_limit() -> TestResult {
 
 /// Nor something that listens there and is no etcd. Every call has a time limit of ours: the client may have none.
 #[tokio::test]
+#[ignore = "long"]
 async fn where_nobody_answers_the_error_comes_within_the_time_limit() -> TestResult {
     let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = silent.local_addr()?.to_string();
@@ -717,6 +718,7 @@ async fn a_registration_is_withdrawn_from_a_full_database() -> TestResult {
 
 /// etcd refuses the requests that exceed its quota, and carries them out all the same (etcd #16659).
 #[tokio::test]
+#[ignore = "long"]
 async fn nothing_stays_of_a_lock_that_was_refused_for_lack_of_space() -> TestResult {
     // It knows its size after each request.
     let etcd = Etcd::start_with(&["--quota-backend-bytes=8388608", "--backend-batch-limit=1"]);

@@ -231,6 +231,7 @@ async fn when_a_waiter_in_the_middle_leaves_nobody_jumps() -> TestResult {
 
 /// etcd #14641: a member that is stopped while a candidate campaigns through it.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_campaign_goes_on_while_any_member_is_stopped() -> TestResult {
     on(Etcd::cluster(3), async |world: &World| {
         let (one, other) = (world.session().await?.election("e"), world.session().await?.election("e"));
