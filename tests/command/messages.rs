@@ -102,6 +102,7 @@ async fn the_log_has_a_lease_in_hex_and_in_decimal() -> TestResult {
         let mut ticket = waiter.mutex("name").enqueue().await?;
         let lost = waiter.lease_id();
         world.client().lease_revoke(lost).await?;
+        until("it has a new lease", async || waiter.lease_id() != lost).await;
         guard.unlock().await?;
         let guard = soon("it queues again", ticket.granted()).await?;
         let line = lines(&log, "taken again").concat();
