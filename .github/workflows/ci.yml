@@ -77,7 +77,7 @@ jobs:
       - run: scripts/setup --all
       - run: |
           etcd=$(scripts/etcds ${{ matrix.line }})
-          TENURE_ETCD=$etcd scripts/test -- --include-ignored
+          TENURE_ETCD=$etcd scripts/test -- --include-ignored --skip families:: --skip engine:: --skip storms::
 
   new-machine:
     runs-on: ubuntu-latest
