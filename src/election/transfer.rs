@@ -176,7 +176,7 @@ impl Transfer<'_> {
         if stands { Ok(()) } else { Err(self.not_a_candidate()) }
     }
 
-    /// Waits until all candidates that were asked have agreed to one of the requests, or left.
+    /// Waits until all candidates that were asked have agreed to the request, or left.
     async fn hear(&self, request: i64, asked: &[Waiter]) -> Result<()> {
         let prefix = self.queue.name()?.beside(ANSWERS);
         let core = self.queue.session().core();

@@ -4,7 +4,8 @@
 //! 2. A child in a session of its own is a *step* if its parent plainly waits for it, as `su -c` does: the parent is in `wait`, has
 //!    no other child, and is no shell, which waits for its background jobs in the same way. Any other may be a daemon, and is spared.
 //! 3. A process forgets a parent that has ended. So what was found is remembered, with its start time, since ids are used again.
-//! 4. What a finished step has left in its session is a daemon.
+//! 4. What a finished step has left in its session is a daemon from the next look on. Until then, the step may have ended
+//!    by the same signal as the command.
 
 use std::fs;
 use std::path::Path;
