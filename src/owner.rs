@@ -13,7 +13,7 @@ const LEAST_LEASE: i64 = 1 << 32;
 /// other names the answer is 0. Where the lease of such a key matters, read its value, too.
 #[expect(clippy::disallowed_methods, reason = "everybody else calls this function")]
 pub(crate) fn lease_of(kv: &KeyValue) -> i64 {
-    lease_as_told(kv.key(), kv.value(), kv.lease())
+    lease_from_parts(kv.key(), kv.value(), kv.lease())
 }
 
 /// The same for a key that was read with its value. Then etcd tells the lease, or that there is none.
@@ -23,7 +23,7 @@ pub(crate) fn lease_beside_value(kv: &KeyValue) -> i64 {
 }
 
 /// The same for the parts of a key.
-pub(crate) fn lease_as_told(key: &[u8], value: &[u8], lease: i64) -> i64 {
+pub(crate) fn lease_from_parts(key: &[u8], value: &[u8], lease: i64) -> i64 {
     // With a value, etcd tells the lease.
     if lease != 0 || !value.is_empty() { lease } else { lease_in_name(key).unwrap_or(0) }
 }
@@ -77,17 +77,17 @@ mod tests {
     fn a_key_without_its_value_tells_its_lease_by_its_name() {
         let lease = 0x694d_9ab3_c1f2_0a11;
         for ours_gos_and_etcdctls in ["q/694d9ab3c1f20a11-0", "q/r-694d9ab3c1f20a11-a", "q/694d9ab3c1f20a11"] {
-            assert_eq!(lease_as_told(ours_gos_and_etcdctls.as_bytes(), b"", 0), lease);
+            assert_eq!(lease_from_parts(ours_gos_and_etcdctls.as_bytes(), b"", 0), lease);
         }
         for name in ["q/0", "q/42", "q/2026-12", "q/leader", "q/0694d9ab3c1f20a1", "q/694D9AB3C1F20A11", "q/"] {
-            assert_eq!(lease_as_told(name.as_bytes(), b"", 0), 0, "{name}");
+            assert_eq!(lease_from_parts(name.as_bytes(), b"", 0), 0, "{name}");
         }
-        assert_eq!(lease_as_told(b"q/42", b"", 7), 7, "etcd says so");
+        assert_eq!(lease_from_parts(b"q/42", b"", 7), 7, "etcd says so");
     }
 
     /// An operator has put it again, without a lease.
     #[test]
     fn a_key_with_its_value_has_the_lease_that_etcd_says() {
-        assert_eq!(lease_as_told(b"q/694d9ab3c1f20a11-0", b"x", 0), 0);
+        assert_eq!(lease_from_parts(b"q/694d9ab3c1f20a11-0", b"x", 0), 0);
     }
 }

@@ -257,13 +257,13 @@ impl Queue {
 
 /// Where a key lies.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Room<'a> {
+pub(crate) enum KeyPrefix<'a> {
     /// Below this name.
     Name(&'a str),
     Sessions,
 }
 
-impl<'a> Room<'a> {
+impl<'a> KeyPrefix<'a> {
     /// Returns `None` if the key is outside the namespace, or not below a valid name.
     pub(crate) fn of(namespace: &str, key: &'a [u8]) -> Option<Self> {
         let (name, _) = str::from_utf8(key).ok()?.strip_prefix(namespace)?.rsplit_once('/')?;

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::jobs::Jobs;
 use super::pools::numbered;
-use super::queues::{Place, Queue, Room};
+use super::queues::{KeyPrefix, Place, Queue};
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use crate::args::Common;
@@ -98,7 +98,7 @@ impl Reader {
     fn queues_of(&self, keys: &[KeyValue]) -> impl Iterator<Item = Queue> {
         let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
         for kv in keys {
-            if let Some(Room::Name(name)) = Room::of(&self.namespace, kv.key()) {
+            if let Some(KeyPrefix::Name(name)) = KeyPrefix::of(&self.namespace, kv.key()) {
                 places.entry(name).or_default().push(Place::new(Waiter::from(kv)));
             }
         }

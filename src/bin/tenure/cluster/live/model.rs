@@ -11,7 +11,7 @@ use tenure::etcd_client::{Event, EventType, KeyValue};
 
 use crate::cluster::jobs::{JOB, JobReport, Jobs};
 use crate::cluster::pools::{POOL, PoolPart, Pools, numbered};
-use crate::cluster::queues::{PARTITION, Place, Queue, Room};
+use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 
@@ -218,16 +218,16 @@ impl Model {
         let kv = event.kv()?;
         self.revision = self.revision.max(kv.mod_revision());
         let key = kv.key_str().ok()?;
-        match (Room::of(&self.namespace, kv.key())?, event.event_type()) {
-            (Room::Sessions, EventType::Put) => {
+        match (KeyPrefix::of(&self.namespace, kv.key())?, event.event_type()) {
+            (KeyPrefix::Sessions, EventType::Put) => {
                 self.sessions.put(kv);
                 self.jobs.put(kv);
             }
-            (Room::Sessions, EventType::Delete) => {
+            (KeyPrefix::Sessions, EventType::Delete) => {
                 self.sessions.remove(key);
                 self.jobs.remove(kv);
             }
-            (Room::Name(name), EventType::Put) => {
+            (KeyPrefix::Name(name), EventType::Put) => {
                 let place = Place::new(Waiter::from(kv));
                 if let Some(part) = place.pool {
                     self.learn_pool(name, part);
@@ -240,7 +240,7 @@ impl Model {
                 entry.queue.put(place);
                 return Some(name.to_owned());
             }
-            (Room::Name(name), EventType::Delete) => {
+            (KeyPrefix::Name(name), EventType::Delete) => {
                 self.names.get_mut(name)?.queue.remove(key, kv.mod_revision());
                 return Some(name.to_owned());
             }
