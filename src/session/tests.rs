@@ -61,7 +61,10 @@ async fn ends_session(session: Session, loss: Loss, panic: impl AsyncFnOnce(&Ses
     assert!(matches!(waited, Err(Error::Closed)), "{waited:?}");
     let asked = timeout(LIMIT, session.mutex("third").lock()).await.expect("an answer");
     assert!(matches!(asked, Err(Error::Closed)), "{asked:?}");
-    assert_eq!(*session.health().borrow(), Health::Lost(Loss::Closed));
+    // The thread of an isolated session may not have come so far yet.
+    let mut health = session.health();
+    let closed = health.wait_for(|health| *health == Health::Lost(Loss::Closed));
+    timeout(LIMIT, closed).await.expect("it ends").expect("the session is there");
 }
 
 #[tokio::test]
