@@ -5,7 +5,7 @@
 //! 2. A slow answer earns the member three times as long for the next ones, so that a slow etcd causes few searches. But a member
 //!    that was slow may hang next, which the renewals have to notice. They earn their time apart, by doubling it, up to 2 s.
 //! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So the
-//!    pauses between searches double.
+//!    pauses between searches double. The first one is short, because the search may have failed just as an election ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,8 +108,10 @@ impl Unanswered {
 
     /// Notes that nobody else serves the overdue kinds, either.
     pub(super) fn excuse(&mut self, now: Instant) {
+        let first_pause = self.least_patience(now);
         for wait in self.waits.values_mut().filter(|wait| wait.due <= now) {
-            wait.due = now + (now - wait.since).min(LONGEST_PAUSE);
+            let pause = if wait.stage == WaitStage::New { first_pause } else { now - wait.since };
+            wait.due = now + pause.min(LONGEST_PAUSE);
             wait.stage = wait.stage.max(WaitStage::Excused);
         }
     }
@@ -263,10 +265,10 @@ mod tests {
             complaints.extend(unanswered.complain(now));
             unanswered.refuse(Write, "timed out".to_owned(), now);
             let due = unanswered.due().unwrap();
-            pauses.push((due - now).as_secs());
+            pauses.push((due - now).as_millis());
             now = due;
         }
-        assert_eq!(pauses, [1, 2, 4, 8, 10, 10]);
+        assert_eq!(pauses, [500, 1_500, 3_000, 6_000, 10_000, 10_000]);
         assert_eq!(complaints, [Complaint { kinds: vec![Write], refusal: Some("timed out".to_owned()) }]);
         unanswered.hear(Write, now);
         assert!(!unanswered.is_reported());
