@@ -272,6 +272,8 @@ fn slow() {
 fn overload() {
     simulate(|plan| {
         plan.fault(ALL, LASTING_FAULT, Overloaded(fastrand::u64(100..500))).ends_no_term().at_most("copies", 0);
+        // With its backlog it lasts for more than a minute, in which a new replica tries to open again and again.
+        plan.at_most("dials", 250);
     });
 }
 
@@ -349,12 +351,13 @@ fn chaos() {
     });
 }
 
-/// Each replica logs in once at its start, and once after the restart.
+/// Each replica logs in once at its start, and once after the restart. Once in some thousand logins, a request with
+/// the old token crosses the answer, and causes another.
 #[test]
 fn fleet_logins() {
     simulate(|plan| {
         plan.service.has_password = true;
-        crash(fleet(plan), ALL, up_to(2_000)).at_most("logins", 2 * FLEET as u64);
+        crash(fleet(plan), ALL, up_to(2_000)).at_most("logins", 2 * FLEET as u64 + 2);
     });
 }
 
