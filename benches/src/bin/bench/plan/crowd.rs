@@ -8,9 +8,9 @@ use crate::place::Place;
 pub const FEW: usize = 250;
 
 pub fn cases() -> Vec<Case> {
-    let mut cases = Vec::from([FEW, 1_000, 5_000].map(|sessions| at_once("mutex", sessions)));
-    cases.extend([FEW, 5_000].map(|sessions| at_once("election", sessions)));
-    cases.extend([FEW, 5_000].map(|sessions| at_once("semaphore", sessions)));
+    let mut cases = Vec::from([FEW, 2_500, 5_000].map(|sessions| at_once("mutex", sessions)));
+    cases.extend([FEW, 2_500, 5_000].map(|sessions| at_once("election", sessions)));
+    cases.extend([FEW, 2_500, 5_000].map(|sessions| at_once("semaphore", sessions)));
     cases.push(impatient());
     cases
 }
