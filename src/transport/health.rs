@@ -72,6 +72,7 @@ impl LinkHealth {
         }
         // Both answers may come together.
         sleep(HEAD_START).await;
+        self.unanswered().forget_pace();
     }
 
     /// Notes that a message leaves.

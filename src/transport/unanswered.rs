@@ -106,6 +106,11 @@ impl Unanswered {
         }
     }
 
+    /// Takes back what the wait for a lost write has earned: the member was not slow.
+    pub(super) fn forget_pace(&mut self) {
+        self.pace = None;
+    }
+
     /// Notes that nobody else serves the overdue kinds, either.
     pub(super) fn excuse(&mut self, now: Instant) {
         let first_pause = self.least_patience(now);
