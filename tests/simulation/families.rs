@@ -306,6 +306,10 @@ fn long_outage() {
 fn short_ttl() {
     simulate(|plan| {
         plan.service.ttl = fastrand::choice([4_000, 6_000]).unwrap();
+        // A balancer that chooses by chance may lead each of the few dials in so short a time to the frozen member.
+        if plan.service.route == Route::Balancer {
+            plan.service.route = Route::AllMembers;
+        }
         plan.fault(&[0], LASTING_FAULT, fastrand::choice([Killed, Frozen]).unwrap()).costs_no_lease();
         if plan.service.ttl == 6_000 {
             plan.ends_no_term();
