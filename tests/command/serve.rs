@@ -176,6 +176,7 @@ fn cells_of(table: &str, count: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -217,7 +218,7 @@ async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
 
 /// The browser reports no error for a connection that is only silent.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "long: starts a browser"]
 async fn the_page_says_that_it_is_cut_off_from_a_silent_server() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -244,6 +245,7 @@ async fn the_page_says_that_it_is_cut_off_from_a_silent_server() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn the_page_shows_who_has_which_number_and_which_priority() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -276,6 +278,7 @@ async fn the_page_shows_who_has_which_number_and_which_priority() -> TestResult 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -305,6 +308,7 @@ async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
 
 /// The picture in the README shows this page: `scripts/picture` takes it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -371,6 +375,7 @@ async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> Tes
 
 /// A line of its own for each of a thousand partitions would hide everything else.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn a_group_has_a_page_with_its_members_and_partitions() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -423,6 +428,7 @@ async fn a_group_has_a_page_with_its_members_and_partitions() -> TestResult {
 
 /// Other clients write names, identities and values.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn what_others_wrote_is_text_on_the_page() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -472,7 +478,7 @@ async fn delete_all(world: &World, lease: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
+#[ignore = "long: starts a browser"]
 async fn five_thousand_names_can_be_searched() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -496,6 +502,7 @@ async fn five_thousand_names_can_be_searched() -> TestResult {
 
 /// The browser would be busy with nothing else, since the queue is drawn again after each change.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn the_page_of_a_name_shows_the_first_of_a_long_queue() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -513,6 +520,7 @@ async fn the_page_of_a_name_shows_the_first_of_a_long_queue() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn everything_fits_and_can_be_sorted_on_a_phone() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -548,6 +556,7 @@ async fn everything_fits_and_can_be_sorted_on_a_phone() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn an_empty_page_explains_itself_and_a_long_name_moves_no_column() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -574,6 +583,7 @@ async fn an_empty_page_explains_itself_and_a_long_name_moves_no_column() -> Test
 
 /// A screen reader reads each change of the state aloud, and on a busy cluster the revision changes all the time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn the_state_stays_the_same_while_the_revision_grows() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {

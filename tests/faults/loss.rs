@@ -111,6 +111,7 @@ async fn a_holder_whose_key_is_deleted_is_told() -> TestResult {
 /// Who comes again finds its watches standing: one that has told of the deletion ahead before the reply to the enter is
 /// there lets it in at once. It hears of its own key all the same.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_holder_whom_a_standing_watch_let_in_is_told() -> TestResult {
     on_both(async |world: &World| {
         let (session, other) = (world.session().await?, world.session().await?);

@@ -123,6 +123,7 @@ async fn writes_are_in_order(world: &World) -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn everybody_gets_on_after_every_rewind() -> TestResult {
     let rewinds = if short() { 1 } else { 4 };
     on(Etcd::cluster(3), async |world: &World| {

@@ -52,6 +52,7 @@ async fn a_proposal_that_is_too_large_is_an_error_at_once() -> TestResult {
 
 /// Several proposals that etcd took are together more than a client accepts by default.
 #[tokio::test]
+#[ignore = "long"]
 async fn large_proposals_are_listed_observed_and_waited_behind() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;

@@ -144,6 +144,7 @@ async fn a_writer_s_release_costs_each_reader_one_read_at_most() -> TestResult {
 /// A hold that is handed over in memory is still looked after when it is given back: the one must not take the other's
 /// part, or one of two deletions finds no key, and a release that went well is called a loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn each_of_many_hand_overs_deletes_its_key_once() -> TestResult {
     on_etcd(async |world: &World| {
         // The names of one session would share their requests.

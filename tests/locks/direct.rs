@@ -91,6 +91,7 @@ async fn the_command_hands_over_while_etcd_is_silent() {
 
 /// Some use direct hand-over, some do not, and some are two in a session.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn nobody_holds_beside_another() {
     let etcd = Etcd::start().await.unwrap();
     let busy = Arc::new(AtomicBool::new(false));

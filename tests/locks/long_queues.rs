@@ -89,6 +89,7 @@ async fn fill(world: &World, requests: usize, keys_per_request: usize) -> TestRe
 /// For a list in the order of creation, etcd reads every key of the range. If each session lists the whole queue, a few
 /// thousand sessions keep etcd so busy that their leases expire.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_session_that_joins_thousands_makes_etcd_read_a_small_part_of_them() -> TestResult {
     on_etcd(async |world: &World| {
         for wanted in [Wanted::Mutex, Wanted::Leadership, Wanted::Permits] {

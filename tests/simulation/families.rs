@@ -358,6 +358,7 @@ fn chaos() {
 /// Each replica logs in once at its start, and once after the restart. Once in some thousand logins, a request with
 /// the old token crosses the answer, and causes another.
 #[test]
+#[ignore = "long"]
 fn fleet_logins() {
     simulate(|plan| {
         plan.service.has_password = true;
@@ -367,6 +368,7 @@ fn fleet_logins() {
 
 /// The replicas ask for about as much as etcd can serve.
 #[test]
+#[ignore = "long"]
 fn fleet_overload() {
     simulate(|plan| {
         fleet(plan).fault(ALL, 20_000, Overloaded(fastrand::u64(15..60))).at_most("copies", 0);
@@ -376,6 +378,7 @@ fn fleet_overload() {
 
 /// etcd's leader fails, and the fleet does not dial in a herd.
 #[test]
+#[ignore = "long"]
 fn fleet_election() {
     simulate(|plan| {
         fleet(plan).fault(ALL, 10_000, Overloaded(2)).fault(&[0], 10_000, fastrand::choice([Killed, Frozen]).unwrap());

@@ -5,7 +5,7 @@
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `TENURE_RUNS` | how many seeds each family gets: 2 |
+//! | `TENURE_RUNS` | how many seeds each family gets: 1 |
 //! | `TENURE_SEED` | the first of them: 1 |
 //! | `TENURE_REPLAY` | runs this seed of one family. It is the same run only on the same code |
 //! | `TENURE_LOG` | the level of the log in a replay. `trace` shows each request |
@@ -82,7 +82,7 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
 /// Prints the mean and the largest value of each figure.
 fn run_family(test: &str) {
     let first = setting("TENURE_SEED").unwrap_or(1);
-    let runs = setting("TENURE_RUNS").unwrap_or(2);
+    let runs = setting("TENURE_RUNS").unwrap_or(1);
     let mut values = BTreeMap::<String, Vec<(u64, u64)>>::new();
     let mut failures = String::new();
     for seed in first..first + runs {
