@@ -1,6 +1,6 @@
 //! Every command on a page can be typed, and every link leads somewhere.
 //!
-//! Documentation tests and `tests/guide.rs` compile the blocks of Rust. This file checks the rest.
+//! Documentation tests and `tests/command/guide.rs` compile the blocks of Rust. This file checks the rest.
 
 mod common;
 
@@ -93,7 +93,7 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
         let rust = languages.iter().any(|language| language.starts_with("rust"));
         assert!(!rust || compiled.contains(&format!("include_str!(\"../{path}\")")), "nothing compiles {path}");
     }
-    let tests = Page::read("tests/guide.rs").text + &Page::read("tests/blocks/tests/guide.rs").text;
+    let tests = Page::read("tests/command/guide.rs").text + &Page::read("tests/blocks/tests/guide.rs").text;
     for page in Page::all("docs/guide") {
         let name = page.path.file_stem().ok_or("no name")?.display();
         for block in page.blocks() {

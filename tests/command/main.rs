@@ -1,4 +1,4 @@
-//! The command `tenure`, the examples, and what operators need.
+//! The command `tenure`, the examples, the guide's blocks, and what operators need.
 
 #[path = "../common/mod.rs"]
 mod common;
@@ -9,6 +9,7 @@ mod elect;
 mod escaping;
 mod examples;
 mod fleet;
+mod guide;
 mod jobs;
 mod kine;
 mod messages;
