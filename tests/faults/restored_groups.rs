@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, wipe};
-use crate::common::{ByHand, LONG, Progress, TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{ByHand, LONG, Progress, TestResult, World, equals, on_etcd, short, soon, until};
 use serde_json::Value;
 use tenure::etcd_client::{GetOptions, KeyValue, WatchOptions};
 use tenure::{Error, FencingToken, Leadership, Loss, MemberInfo, Observation, Observations, Role, Session, Viewer};
@@ -28,7 +28,14 @@ enum Way {
     Restore(Cluster),
 }
 
-const WAYS: [Way; 3] = [Way::Wipe, Way::Restore(Cluster::Same), Way::Restore(Cluster::Other)];
+/// A short run leaves out the way that is easiest to notice: every reply names another cluster.
+fn ways() -> Vec<Way> {
+    let mut ways = vec![Way::Wipe, Way::Restore(Cluster::Same)];
+    if !short() {
+        ways.push(Way::Restore(Cluster::Other));
+    }
+    ways
+}
 
 struct Operator<'a> {
     world: &'a World,
@@ -80,7 +87,7 @@ async fn alone(seen: &mut tenure::Members, value: &str, lease: i64) -> TestResul
 /// The snapshot has a member that has left since, and lacks one that has joined.
 #[tokio::test]
 async fn a_group_has_those_who_are_here() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let (one, two, three) = (world.session().await?, world.session().await?, world.session().await?);
             let leaves = two.group("workers").join("leaves").await?;
@@ -106,7 +113,7 @@ async fn a_group_has_those_who_are_here() -> TestResult {
 /// The snapshot has an older value, and a key that was withdrawn since.
 #[tokio::test]
 async fn a_registration_has_its_newest_value() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let session = world.session().await?;
             let registration = session.register("services/a", "one").await?;
@@ -152,7 +159,7 @@ type Tokens = Arc<Mutex<BTreeMap<u32, FencingToken>>>;
 /// The snapshot has all partitions in the hands of the first replica.
 #[tokio::test]
 async fn partitions_are_shared_out_again() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let (one, two, watching) = (named(world, "one").await?, named(world, "two").await?, world.session().await?);
             let (tokens, shutdown) = (Tokens::default(), CancellationToken::new());
@@ -199,7 +206,7 @@ async fn first_below(world: &World, prefix: &str) -> TestResult<String> {
 /// A request names tokens: in another history they belong to others.
 #[tokio::test]
 async fn a_pending_request_for_revocation_is_void() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let (holder, asking) = (world.session().await?, named(world, "asking").await?);
             let guard = holder.mutex("name").lock().await?;
@@ -233,7 +240,7 @@ async fn a_pending_request_for_revocation_is_void() -> TestResult {
 /// The leader has asked a candidate to give way, which has not answered yet.
 #[tokio::test]
 async fn a_transfer_of_the_leadership_ends_and_the_next_one_works() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let leader = named(world, "leader").await?;
             let term = Arc::new(leader.election("e").campaign("").await?);
@@ -289,7 +296,7 @@ async fn leads(seen: &mut Observations, value: &str) -> TestResult {
 #[tokio::test]
 #[ignore = "long"]
 async fn a_viewer_sees_who_leads_now() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let session = world.session().await?;
             let mut seen = Viewer::new(world.etcd.client().await?).observe("office").await?;
@@ -433,7 +440,7 @@ async fn top_shows_what_there_is() -> TestResult {
 
 #[tokio::test]
 async fn members_are_followed_over_it() -> TestResult {
-    for way in WAYS {
+    for way in ways() {
         on_etcd(async |world: &World| {
             let session = world.session().await?;
             let operator = Operator::prepare(world, way).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, wipe};
-use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, World, on_etcd, short, soon, until};
 use tenure::etcd_client::{Client, PutOptions};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Health, Loss, Observation, Observations, Registration, Session};
@@ -341,7 +341,7 @@ async fn a_late_withdrawal_after_a_rewind_shows_no_second_one() -> TestResult {
 #[tokio::test(start_paused = true)]
 async fn a_restart_at_the_deadline_is_no_rewind() -> TestResult {
     let ttl = Duration::from_secs(10);
-    for seed in 0..300 {
+    for seed in (0..300).step_by(if short() { 3 } else { 1 }) {
         let etcd = FakeEtcd::new();
         let session = etcd.session(ttl).await?;
         let _before = session.mutex("before").lock().await?;

@@ -30,7 +30,11 @@ async fn returns_at_any_moment(call: &'static Call, end: End) {
     // The pauses between the runs of the work have grown long by then.
     let late = call.has_shutdown().then_some(3 * TTL);
     let round_trips = if call.has_shutdown() { 20 } else { 8 };
-    let step = if short() && matches!(end, End::Close) { 4 } else { 1 };
+    let step = match end {
+        End::Close if short() => 4,
+        End::Shutdown if short() => 2,
+        _ => 1,
+    };
     for trouble in [Trouble::None, Trouble::Rival, Trouble::Hanging, Trouble::Full] {
         let early = (0..round_trips).step_by(step).map(|round_trip| round_trip * ROUND_TRIP + ROUND_TRIP / 4);
         for moment in early.chain(late) {
