@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use tenure::Loss;
 use tenure::testing::Etcd;
 use tokio::process::Command;
 
@@ -61,6 +62,13 @@ impl Snapshot {
 pub(crate) async fn wipe(etcd: &Etcd) -> TestResult {
     delete_data(etcd)?;
     start(etcd).await
+}
+
+/// Fails unless `loss` is what a session may report after [`wipe`]. The lease is gone, too, and a busy etcd can take more than
+/// half a second to show why. `tests/timing/rewind.rs` demands the exact reason.
+#[track_caller]
+pub(crate) fn assert_wiped(loss: Loss) {
+    assert!(matches!(loss, Loss::Rewound | Loss::Revoked), "{loss:?}");
 }
 
 fn delete_data(etcd: &Etcd) -> TestResult {

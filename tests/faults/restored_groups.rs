@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::proxy::Mode;
-use crate::common::rewind::{Cluster, Snapshot, wipe};
+use crate::common::rewind::{Cluster, Snapshot, assert_wiped, wipe};
 use crate::common::{ByHand, LONG, Progress, TestResult, World, equals, on_etcd, short, soon, until};
 use serde_json::Value;
 use tenure::etcd_client::{GetOptions, KeyValue, WatchOptions};
@@ -26,6 +26,17 @@ enum Way {
     Wipe,
     /// An older snapshot is restored.
     Restore(Cluster),
+}
+
+impl Way {
+    /// Fails unless a hold may end with `loss` if the history is rewound in this way.
+    #[track_caller]
+    fn assert_causes(self, loss: Loss) {
+        match self {
+            Self::Wipe => assert_wiped(loss),
+            Self::Restore(_) => assert_eq!(loss, Loss::Rewound),
+        }
+    }
 }
 
 /// A short run leaves out the way that is easiest to notice: every reply names another cluster.
@@ -217,7 +228,7 @@ async fn a_pending_request_for_revocation_is_void() -> TestResult {
             }
             operator.rewinds().await?;
 
-            assert_eq!(soon("the hold is lost", guard.lost()).await, Loss::Rewound);
+            way.assert_causes(soon("the hold is lost", guard.lost()).await);
             drop(guard);
             let guard = soon("it is free", holder.mutex("name").lock()).await?;
             let requested = ByHand::new(guard.revocation_requested()).poll_until_quiet().await;
@@ -256,7 +267,8 @@ async fn a_transfer_of_the_leadership_ends_and_the_next_one_works() -> TestResul
             operator.rewinds().await?;
 
             let refused = soon("the transfer", transfer).await?;
-            assert!(matches!(refused, Err(Error::Lost(Loss::Rewound))), "{refused:?}");
+            let Err(Error::Lost(loss)) = refused else { panic!("{refused:?}") };
+            way.assert_causes(loss);
             drop(term);
             let mut elected = tokio::task::JoinSet::new();
             for mut ticket in tickets {
@@ -307,7 +319,7 @@ async fn a_viewer_sees_who_leads_now() -> TestResult {
             leads(&mut seen, "second").await?;
             operator.rewinds().await?;
 
-            assert_eq!(soon("the term is lost", term.lost()).await, Loss::Rewound);
+            way.assert_causes(soon("the term is lost", term.lost()).await);
             drop(term);
             let term = soon("it leads again", session.election("office").campaign("third")).await?;
             leads(&mut seen, "third").await?;

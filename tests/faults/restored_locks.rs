@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::rewind::{Cluster, Snapshot, wipe};
+use crate::common::rewind::{Cluster, Snapshot, assert_wiped, wipe};
 use crate::common::{LONG, TestResult, World, on_etcd, short, soon, until};
 use tenure::etcd_client::{Client, PutOptions};
 use tenure::testing::FakeEtcd;
@@ -103,7 +103,7 @@ async fn all_start_afresh_when_the_data_are_deleted() -> TestResult {
         let mut candidate = other.election("office").enqueue("second").await?;
         wipe(&world.etcd).await?;
 
-        assert_eq!(soon("the term is lost", term.lost()).await, Loss::Rewound);
+        assert_wiped(soon("the term is lost", term.lost()).await);
         let term = soon("the candidate stands again", candidate.granted()).await?;
         term.verify().await?;
         leads(&mut seen, "second").await?;
@@ -113,6 +113,21 @@ async fn all_start_afresh_when_the_data_are_deleted() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// A hold whose lease is gone waits only half a second for the read that tells a rewind from a revocation.
+#[tokio::test(start_paused = true)]
+async fn deleted_data_are_a_revocation_if_etcd_is_slow_to_show_the_rewind() -> TestResult {
+    for (latency, reason) in [(100, Loss::Rewound), (600, Loss::Revoked)] {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(LONG).await?;
+        let held = session.mutex("held").lock().await?;
+        sleep(Duration::from_secs(1)).await;
+        etcd.latency(Duration::from_millis(latency));
+        etcd.wipe();
+        assert_eq!(soon("the hold is lost", held.lost()).await, reason, "answers take {latency} ms");
+    }
+    Ok(())
 }
 
 /// Other sessions write so much before this one has reconnected that revisions are higher than it ever saw. Its own keys

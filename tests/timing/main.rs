@@ -11,6 +11,7 @@ mod half_working;
 mod hanging;
 mod large_fleet;
 mod latency;
+mod rewind;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
