@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 /// The share of an exclusive hold.
 pub(super) const ALL: u32 = 100;
 
+const OUT_OF_RANGE: i32 = 11;
 pub(super) const UNAVAILABLE: i32 = 14;
 
 /// What can go wrong. Every weather has outages.
@@ -96,6 +97,10 @@ impl Ledger {
             Ok(_) | Err(Error::Unknown | Error::Etcd { code: UNAVAILABLE, .. } | Error::Lost(Loss::Expired)) => true,
             // A registration can come back on a former lease, until that expires.
             Err(Error::Lost(Loss::Rewound) | Error::KeyTaken { .. }) => self.weather == Weather::Rewinds,
+            // A list was to be read at a revision of the former history, and the time of a try ran out before the next one.
+            Err(error @ Error::Etcd { code: OUT_OF_RANGE, .. }) => {
+                self.weather == Weather::Rewinds && error.is_transient()
+            }
             Err(Error::Lost(Loss::Deleted | Loss::Revoked)) => self.weather != Weather::Outages,
             Err(_) => false,
         };
