@@ -27,7 +27,7 @@ const REPLICAS: [(&str, u64); 3] = [("api-1", 2), ("api-2", 20), ("api-3", 4)];
 
 const ENTRIES: &str = "examples/entries";
 
-const TICK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -42,7 +42,7 @@ async fn main() -> anyhow::Result<()> {
     for place in 0..REPLICAS.len() {
         // Until there is something to read, and somebody has.
         while read(&mut client, &running[place].read).await? < 200 {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let (name, slow) = REPLICAS[place];
         println!("{name} is restarted");
@@ -136,7 +136,7 @@ async fn lead(name: String, term: Arc<Leadership>) {
             entries += 10;
             // etcd refuses this if another one leads.
             term.txn(Txn::new().and_then([TxnOp::put(ENTRIES, entries.to_string(), None)])).await?;
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     let written: anyhow::Result<()> = written.await;
@@ -151,7 +151,7 @@ async fn follow(mut client: Client, published: Registration, slow: u64) -> anyho
         let entries = read(&mut client, ENTRIES).await?;
         has_read += entries.saturating_sub(has_read).div_ceil(slow);
         published.update(has_read.to_string()).await?;
-        sleep(TICK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

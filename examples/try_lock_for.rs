@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tenure::Session;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -29,7 +29,7 @@ async fn main() -> anyhow::Result<()> {
 
     // `None` means that the lock was not free. If etcd does not answer the question, that is an error.
     let begun = Instant::now();
-    anyhow::ensure!(ours.try_lock_for(PATIENCE).await?.is_none(), "two hold one lock");
+    anyhow::ensure!(ours.try_lock_for(LOCK_TIMEOUT).await?.is_none(), "two hold one lock");
     println!("within three:      not free, for {:.2?}", begun.elapsed());
 
     // This time the holder releases after a second, and the waiter gets the lock at once.
@@ -38,7 +38,7 @@ async fn main() -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_secs(1)).await;
         guard.unlock().await
     };
-    let (left, got) = tokio::join!(leave, ours.try_lock_for(PATIENCE));
+    let (left, got) = tokio::join!(leave, ours.try_lock_for(LOCK_TIMEOUT));
     left?;
     let guard = got?.ok_or_else(|| anyhow::anyhow!("the lock was free, but was not acquired"))?;
     println!("within three:      got after {:.2?}, with token {}", begun.elapsed(), guard.token());

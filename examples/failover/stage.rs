@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::timeline::Timeline;
 
 /// For what should happen at once: far more than a busy machine needs.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
+pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Stage {
     pub(crate) timeline: Timeline,
@@ -129,8 +129,8 @@ impl Actor {
 
     /// Waits until the process has ended by itself, in good order.
     pub(crate) async fn leave(mut self) -> anyhow::Result<()> {
-        let status = timeout(SOON, self.child.wait()).await;
-        let status = status.with_context(|| format!("{} did not end within {SOON:?}", self.name))??;
+        let status = timeout(EVENT_TIMEOUT, self.child.wait()).await;
+        let status = status.with_context(|| format!("{} did not end within {EVENT_TIMEOUT:?}", self.name))??;
         ensure!(status.success(), "{} ended with {status}", self.name);
         Ok(())
     }
@@ -140,7 +140,7 @@ impl Actor {
 pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let begun = Instant::now();
     while !holds().await? {
-        ensure!(begun.elapsed() < SOON, "waited {SOON:?} in vain until {what}");
+        ensure!(begun.elapsed() < EVENT_TIMEOUT, "waited {EVENT_TIMEOUT:?} in vain until {what}");
         sleep(Duration::from_millis(5)).await;
     }
     Ok(())

@@ -8,21 +8,21 @@ use tenure::{Election, Guard, Mutex, Session};
 use tokio::time::sleep;
 
 use super::role::{ELECTION, MUTEX, TTL};
-use super::stage::{Actor, SOON, Stage, until};
+use super::stage::{Actor, EVENT_TIMEOUT, Stage, until};
 use super::timeline::Timeline;
-use super::worker::PATIENCE;
+use super::worker::LOCK_TIMEOUT;
 
 /// The promise after a crash that nobody reaps.
-const TAKEOVER: Duration = TTL.saturating_add(Duration::from_secs(1));
+const TAKEOVER_LIMIT: Duration = TTL.saturating_add(Duration::from_secs(1));
 
 /// The promise after a restart: milliseconds. A busy machine needs longer, but no lease expires so soon.
-const RESTART: Duration = Duration::from_millis(1_500);
+const RESTART_LIMIT: Duration = Duration::from_millis(1_500);
 
 /// The promise after a SIGTERM: milliseconds, with room for a busy machine.
-const HANDOVER: Duration = Duration::from_millis(250);
+const HANDOVER_LIMIT: Duration = Duration::from_millis(250);
 
 /// How long the audience looks at a state.
-const LOOK: Duration = Duration::from_secs(1);
+const READING_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn tell(mut stage: Stage, session: &Session) -> anyhow::Result<Timeline> {
     let election = session.election(ELECTION);
@@ -60,10 +60,10 @@ pub(crate) async fn tell(mut stage: Stage, session: &Session) -> anyhow::Result<
 
 async fn stand(stage: &mut Stage, election: &Election) -> anyhow::Result<[Actor; 3]> {
     let first = stage.start("replica", "api-1")?;
-    stage.expect(&first.name, "leads", SOON).await?;
+    stage.expect(&first.name, "leads", EVENT_TIMEOUT).await?;
     let second = stand_behind(stage, election, "api-2", 1).await?;
     let third = stand_behind(stage, election, "api-3", 2).await?;
-    sleep(LOOK).await;
+    sleep(READING_PAUSE).await;
     stage.expect_silence()?;
     stage.timeline.checked("one of three candidates leads");
     Ok([first, second, third])
@@ -86,11 +86,11 @@ async fn queues(stage: &Stage, election: &Election, name: &str, ahead: usize) ->
 async fn crash(stage: &mut Stage, leader: Actor, next: &Actor) -> anyhow::Result<()> {
     let killed = stage.note(&leader.name, "SIGKILL", None);
     leader.kill().await?;
-    let leads = stage.expect(&next.name, "leads", TAKEOVER).await?;
+    let leads = stage.expect(&next.name, "leads", TAKEOVER_LIMIT).await?;
     let after = leads.at - killed;
-    ensure!(after <= TAKEOVER, "{} led {after:.3?} after the crash, later than TTL + 1 s", next.name);
-    stage.timeline.checked(&format!("led {after:.3?} after the crash; promised within TTL + 1s = {TAKEOVER:?}"));
-    sleep(LOOK).await;
+    ensure!(after <= TAKEOVER_LIMIT, "{} led {after:.3?} after the crash, later than TTL + 1 s", next.name);
+    stage.timeline.checked(&format!("led {after:.3?} after the crash; promised within TTL + 1s = {TAKEOVER_LIMIT:?}"));
+    sleep(READING_PAUSE).await;
     Ok(())
 }
 
@@ -100,8 +100,8 @@ async fn restart(stage: &mut Stage, election: &Election, leader: Actor, next: &A
     leader.kill().await?;
     stage.note(&name, "starts again, with the same lease directory", None);
     let restarted = stage.start("replica", &name)?;
-    let after = stage.expect(&next.name, "leads", SOON).await?.at - killed;
-    ensure!(after <= RESTART, "{} led {after:.3?} after the crash, later than {RESTART:?}", next.name);
+    let after = stage.expect(&next.name, "leads", EVENT_TIMEOUT).await?.at - killed;
+    ensure!(after <= RESTART_LIMIT, "{} led {after:.3?} after the crash, later than {RESTART_LIMIT:?}", next.name);
     queues(stage, election, &name, 1).await?;
     stage.timeline.checked(&format!("led {after:.1?} after the crash: the new process has revoked the old lease"));
     Ok(restarted)
@@ -110,11 +110,11 @@ async fn restart(stage: &mut Stage, election: &Election, leader: Actor, next: &A
 async fn hand_over(stage: &mut Stage, leader: Actor, next: &Actor) -> anyhow::Result<()> {
     let stopped = stage.note(&leader.name, "SIGTERM", None);
     leader.signal(Signal::TERM)?;
-    let work_ended = stage.expect(&leader.name, "stops its work and resigns", SOON).await?;
-    let leads = stage.expect(&next.name, "leads", SOON).await?;
+    let work_ended = stage.expect(&leader.name, "stops its work and resigns", EVENT_TIMEOUT).await?;
+    let leads = stage.expect(&next.name, "leads", EVENT_TIMEOUT).await?;
     ensure!(work_ended.token < leads.token, "the token of {} is not larger", next.name);
     let after = leads.at - stopped;
-    ensure!(after <= HANDOVER, "{} led {after:.3?} after the signal, later than {HANDOVER:?}", next.name);
+    ensure!(after <= HANDOVER_LIMIT, "{} led {after:.3?} after the signal, later than {HANDOVER_LIMIT:?}", next.name);
     leader.leave().await?;
     stage.timeline.checked(&format!("led {after:.1?} after the signal, after the work of the old leader had ended"));
     Ok(())
@@ -130,8 +130,8 @@ async fn pass_around(stage: &mut Stage, mutex: &Mutex, guard: Guard) -> anyhow::
 
     let mut holders = Vec::new();
     for waiter in &queue {
-        let holds = stage.expect(waiter.identity(), "holds", SOON).await?;
-        stage.expect(waiter.identity(), "releases the lock", SOON).await?;
+        let holds = stage.expect(waiter.identity(), "holds", EVENT_TIMEOUT).await?;
+        stage.expect(waiter.identity(), "releases the lock", EVENT_TIMEOUT).await?;
         holders.push(holds);
     }
     for worker in workers {
@@ -154,11 +154,11 @@ async fn go_without(stage: &mut Stage, mutex: &Mutex, guard: Guard) -> anyhow::R
     // A report can arrive late, so this is the time from which it cannot have waited less.
     let begun = Instant::now();
     let worker = stage.start("hurried-worker", "worker-7")?;
-    let waits = stage.expect(&worker.name, "waits for at most three seconds", SOON).await?;
-    let goes = stage.expect(&worker.name, "gives up", PATIENCE + SOON).await?;
+    let waits = stage.expect(&worker.name, "waits for at most three seconds", EVENT_TIMEOUT).await?;
+    let goes = stage.expect(&worker.name, "gives up", LOCK_TIMEOUT + EVENT_TIMEOUT).await?;
     let waited = goes.at - waits.at;
-    let late = PATIENCE + Duration::from_millis(500);
-    ensure!(goes.at - begun >= PATIENCE && waited < late, "{} waited {waited:.3?}, not three seconds", worker.name);
+    let late = LOCK_TIMEOUT + Duration::from_millis(500);
+    ensure!(goes.at - begun >= LOCK_TIMEOUT && waited < late, "{} waited {waited:.3?}, not three seconds", worker.name);
     worker.leave().await?;
     let queue = mutex.queue().await?;
     ensure!(queue.len() == 1 && guard.is_valid(), "only the holder should be left in the queue");
@@ -170,6 +170,6 @@ async fn go_without(stage: &mut Stage, mutex: &Mutex, guard: Guard) -> anyhow::R
 async fn leave(stage: &mut Stage, leader: Actor) -> anyhow::Result<()> {
     stage.note(&leader.name, "SIGTERM", None);
     leader.signal(Signal::TERM)?;
-    stage.expect(&leader.name, "stops its work and resigns", SOON).await?;
+    stage.expect(&leader.name, "stops its work and resigns", EVENT_TIMEOUT).await?;
     leader.leave().await
 }

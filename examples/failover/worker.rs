@@ -5,17 +5,17 @@ use std::time::Duration;
 use super::role::{self, Role};
 
 /// How long a worker keeps the lock.
-const WORK: Duration = Duration::from_millis(100);
+const HOLD_TIME: Duration = Duration::from_millis(100);
 
 /// How long the impatient worker waits.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Waits for its turn, however long that takes.
 pub(crate) async fn patient(role: &Role) -> anyhow::Result<()> {
     let session = role.session().await?;
     let guard = session.mutex(role::MUTEX).lock().await?;
     role.say("holds", Some(guard.token()));
-    guard.run(tokio::time::sleep(WORK)).await?;
+    guard.run(tokio::time::sleep(HOLD_TIME)).await?;
     role.say("releases the lock", Some(guard.token()));
     guard.unlock().await?;
     session.close().await?;
@@ -27,7 +27,7 @@ pub(crate) async fn hurried(role: &Role) -> anyhow::Result<()> {
     let session = role.session().await?;
     let mutex = session.mutex(role::MUTEX);
     role.say("waits for at most three seconds", None);
-    match mutex.try_lock_for(PATIENCE).await? {
+    match mutex.try_lock_for(LOCK_TIMEOUT).await? {
         None => role.say("gives up", None),
         Some(guard) => role.say("holds", Some(guard.token())),
     }

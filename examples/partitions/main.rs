@@ -28,7 +28,7 @@ use tokio::time::sleep;
 use replica::{COUNT, INDEXED, NAME, TTL};
 
 /// Far more than a busy machine needs.
-const LIMIT: Duration = Duration::from_secs(60);
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -96,7 +96,7 @@ async fn settle(partitions: &Partitions, names: &[&str]) -> anyhow::Result<()> {
             println!("    after {:.1} s", begun.elapsed().as_secs_f64());
             return Ok(());
         }
-        ensure!(begun.elapsed() < LIMIT, "the shares are {shares:?}");
+        ensure!(begun.elapsed() < SETTLING_TIMEOUT, "the shares are {shares:?}");
         sleep(Duration::from_millis(50)).await;
     }
 }

@@ -12,7 +12,7 @@ use tonic::Code;
 use super::endpoints::Endpoints;
 use super::first_options;
 use super::patience::Patience;
-use super::requests::{Connected, SLOW_LOGIN};
+use super::requests::{Connected, SLOW_LOGIN_THRESHOLD};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::transport::warnings::Opening;
@@ -20,7 +20,7 @@ use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, addres
 use etcd_client::{self, Client, ConnectOptions};
 
 /// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is dead.
-const LOOK_UP_LIMIT: Duration = Duration::from_secs(15);
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the connect options that a session needs. Add TLS, credentials and more to them.
 ///
@@ -161,7 +161,7 @@ pub(crate) async fn log_in(
     let opening = Opening::begin(&names, patience.limit);
     loop {
         clients.push(transport.client(options.clone()));
-        let Ok(Some(connected)) = timeout(SLOW_LOGIN, clients.next()).await else {
+        let Ok(Some(connected)) = timeout(SLOW_LOGIN_THRESHOLD, clients.next()).await else {
             if begun.elapsed() < answer {
                 continue;
             }
@@ -194,7 +194,7 @@ async fn look_up(transport: &Transport, names: &str, patience: Patience) -> Resu
     opening.failed(&failed("the DNS look-up takes long"));
     // In whole seconds, since the error names the limit.
     let spent = Duration::from_secs(patience.next_step().elapsed().as_secs());
-    let limit = patience.limit.map_or(LOOK_UP_LIMIT, |limit| limit.saturating_sub(spent).max(Duration::from_secs(1)));
+    let limit = patience.limit.map_or(LOOK_UP_TIMEOUT, |limit| limit.saturating_sub(spent).max(Duration::from_secs(1)));
     transport.look_up(limit).await.map_err(|reason| failed(&reason))
 }
 

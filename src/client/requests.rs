@@ -27,7 +27,7 @@ use etcd_client::{self, Client, Txn, TxnResponse, WatchClient};
 pub(crate) const MAX_REPLY: usize = i32::MAX as usize;
 
 /// A login that takes longer may have met a member that hangs. Whoever needs a token then makes another one.
-pub(crate) const SLOW_LOGIN: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_LOGIN_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A client, and how it reaches etcd as far as that is known.
 pub(crate) struct Connected {
@@ -170,7 +170,7 @@ impl Requests {
     /// Returns the request that is under way, or makes one.
     fn login(&self) -> Shared<NewToken> {
         let mut last = lock(&self.last_login);
-        let under_way = last.as_ref().filter(|login| login.begun.elapsed() < SLOW_LOGIN);
+        let under_way = last.as_ref().filter(|login| login.begun.elapsed() < SLOW_LOGIN_THRESHOLD);
         let under_way = under_way.and_then(|login| login.answer.upgrade()).filter(|answer| answer.peek().is_none());
         under_way.unwrap_or_else(|| {
             let requests = self.clone();

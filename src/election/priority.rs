@@ -37,7 +37,7 @@ const ANNOUNCEMENTS: &str = "priority";
 const RANKS: &str = "rank";
 
 /// How long a leader that gives up may take to make the best candidate the next. Nobody works meanwhile.
-const HAND_OVER: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A term of so many minimum terms shows that a replica is well.
 const GOOD_TERM: u32 = 10;
@@ -186,7 +186,7 @@ pub(super) async fn prepare_resignation(queue: &QueueHandle, term: &Leadership) 
     if term.is_outranked.load(Ordering::Relaxed) || !queue.session().health().borrow().is_safe() {
         return;
     }
-    let limit = HAND_OVER.min(queue.session().ttl() / 3);
+    let limit = TRANSFER_TIMEOUT.min(queue.session().ttl() / 3);
     let error = tokio::select! {
         biased;
         () = term.ended() => return,

@@ -21,13 +21,13 @@ use etcd_client::KeyValue;
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long nobody may have joined before this replica acts on those who did. So replicas that start together divide
-/// the work once. If others join all the time, it acts after [`LONGEST_PAUSE`].
+/// the work once. If others join all the time, it acts after [`LONGEST_READ_PAUSE`].
 const JOIN_PAUSE: Duration = Duration::from_millis(250);
 
 /// How many times as long as it takes to make sense of a read the next one has to wait, so that large fleets on slow
 /// machines have time for their work; and how long that is at most.
 const REST: u32 = 20;
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_READ_PAUSE: Duration = Duration::from_secs(1);
 
 /// A member by what does not change while its lease lives: the lease, and the number of its key.
 pub(super) type MemberId = (i64, u64);
@@ -147,9 +147,9 @@ impl Views {
             let found = self.watch.next().await?;
             let begun = Instant::now();
             let view = View::new(&self.name, self.count, found);
-            self.not_before = Instant::now() + (begun.elapsed() * REST).clamp(READ_PAUSE, LONGEST_PAUSE);
+            self.not_before = Instant::now() + (begun.elapsed() * REST).clamp(READ_PAUSE, LONGEST_READ_PAUSE);
             let joined = view.members.last().map_or(0, MemberInfo::joined);
-            let act_by = *self.act_by.get_or_insert(begun + LONGEST_PAUSE);
+            let act_by = *self.act_by.get_or_insert(begun + LONGEST_READ_PAUSE);
             if joined <= self.joined || begun >= act_by {
                 self.joined = self.joined.max(joined);
                 self.act_by = None;

@@ -23,7 +23,7 @@ use crate::name::{Key, Revision};
 use crate::sync::lock;
 
 /// If no other reason for a missing key is found within this time, the key counts as deleted.
-pub(super) const REASON_LIMIT: Duration = Duration::from_millis(500);
+pub(super) const REASON_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A lease of the session. Everything that holds or waits under it keeps it.
 #[derive(Debug)]
@@ -127,7 +127,7 @@ impl Lease {
     /// [`Loss::Deleted`] if the lease was renewed after that or no other reason was found in time. `None` as long as
     /// the reason is not known.
     pub(crate) fn explain(&self, gone: Moment) -> Option<Loss> {
-        let renewed = self.sent() > gone || Moment::now().since(gone) > REASON_LIMIT;
+        let renewed = self.sent() > gone || Moment::now().since(gone) > REASON_TIMEOUT;
         self.loss().or(renewed.then_some(Loss::Deleted))
     }
 

@@ -19,7 +19,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::writer::{KeyWriter, Unwritten};
 use super::Core;
-use super::lease::{Lease, REASON_LIMIT};
+use super::lease::{Lease, REASON_TIMEOUT};
 use super::watch::list::ListWatch;
 use crate::backoff::{self, Delays};
 use crate::error::{Error, Loss, Result};
@@ -28,7 +28,7 @@ use crate::owner::{identity, lease_of};
 use etcd_client::KeyValue;
 
 /// The age at which a key is watched for its deletion: a short message costs no watch.
-const WATCH_AGE: Duration = Duration::from_millis(100);
+const WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// A key of the session. Dropping this deletes the key in the background.
 #[derive(Debug)]
@@ -187,7 +187,7 @@ impl KeyTask {
             // If etcd answers, it is known better than by the clock whether the key is gone.
             let ended = async {
                 lease.over().await;
-                sleep(REASON_LIMIT).await;
+                sleep(REASON_TIMEOUT).await;
                 lease.loss().unwrap_or(Loss::Expired)
             };
             tokio::select! {
@@ -274,7 +274,7 @@ impl KeyTask {
     async fn deleted(&mut self) {
         let Some(seen) = self.seen else { return sleep(self.delays.next()).await };
         if self.watch.is_none() {
-            sleep(WATCH_AGE).await;
+            sleep(WATCH_DELAY).await;
         }
         let key = || Key::from(self.writer.key().as_bytes());
         let watch = self.watch.get_or_insert_with(|| ListWatch::over_key(&self.core, key()));

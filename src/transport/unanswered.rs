@@ -19,10 +19,10 @@ use super::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 const MOST_RENEWAL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A slow answer counts half as much after this time.
-const HALF_LIFE: Duration = Duration::from_secs(5);
+const SLOW_ANSWER_HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// The longest pause between two searches for a member that does better.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
@@ -116,7 +116,7 @@ impl Unanswered {
         let first_pause = self.least_patience(now);
         for wait in self.waits.values_mut().filter(|wait| wait.due <= now) {
             let pause = if wait.stage == WaitStage::New { first_pause } else { now - wait.since };
-            wait.due = now + pause.min(LONGEST_PAUSE);
+            wait.due = now + pause.min(LONGEST_SEARCH_INTERVAL);
             wait.stage = wait.stage.max(WaitStage::Excused);
         }
     }
@@ -202,7 +202,7 @@ impl Unanswered {
 
 impl Pace {
     fn left(self, now: Instant) -> Duration {
-        self.earned.mul_f64(0.5_f64.powf((now - self.ended).div_duration_f64(HALF_LIFE)))
+        self.earned.mul_f64(0.5_f64.powf((now - self.ended).div_duration_f64(SLOW_ANSWER_HALF_LIFE)))
     }
 }
 
@@ -249,7 +249,7 @@ mod tests {
             unanswered.due().unwrap() - now - later
         };
         assert_eq!(patience(&[Read], Duration::ZERO, Write), 3 * SECOND);
-        assert_eq!(patience(&[Read], HALF_LIFE, Write), 3 * SECOND / 2);
+        assert_eq!(patience(&[Read], SLOW_ANSWER_HALF_LIFE, Write), 3 * SECOND / 2);
         assert_eq!(patience(&[Read], 30 * SECOND, Write), SILENCE_THRESHOLD);
         assert_eq!(patience(&[Read], Duration::ZERO, Renewal), SILENCE_THRESHOLD);
         assert_eq!(patience(&[Renewal], Duration::ZERO, Renewal), SECOND);

@@ -33,10 +33,10 @@ const HARMLESS: [&str; 6] = [
 ];
 
 /// The time between two pings, as in [`tenure::connect_options`]. etcd closes a connection that is pinged more often.
-const PING_PERIOD: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time for the answer to a ping, as in [`tenure::connect_options`].
-const PING_LIMIT: Duration = Duration::from_secs(6);
+const PING_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// What the variables say.
 #[derive(Clone, Debug, Default)]
@@ -62,8 +62,8 @@ impl Variables {
         Ok(Self {
             wants_tls: secure_transport || secure_discovery || skips_verification,
             skips_verification,
-            ping_period: parsed(KEEPALIVE_TIME, ping_time)?.unwrap_or_default().max(PING_PERIOD),
-            ping_limit: parsed(KEEPALIVE_TIMEOUT, ping_time)?.filter(|limit| !limit.is_zero()).unwrap_or(PING_LIMIT),
+            ping_period: parsed(KEEPALIVE_TIME, ping_time)?.unwrap_or_default().max(PING_INTERVAL),
+            ping_limit: parsed(KEEPALIVE_TIMEOUT, ping_time)?.filter(|limit| !limit.is_zero()).unwrap_or(PING_TIMEOUT),
         })
     }
 

@@ -28,7 +28,7 @@ const ANSWERS: usize = 64;
 
 /// After this time a question is sent again. On its way through a network with address translation, an answer passes
 /// only for some seconds.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const QUESTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// When the key of a holder that has released should be gone.
 pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -166,7 +166,7 @@ impl DirectHandover {
         let mut tables = self.lock();
         let mut again = Vec::new();
         for (of, awaited) in &mut tables.awaited {
-            if now - awaited.asked >= ASK_AGAIN {
+            if now - awaited.asked >= QUESTION_INTERVAL {
                 awaited.asked = now;
                 again.push((*of, awaited.seal.address));
             }

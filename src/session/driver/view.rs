@@ -18,7 +18,7 @@ use crate::session::lease::Lease;
 use crate::sync::lock;
 
 /// How often a guard asks why its key is gone. The reason is known after the next renewal, or after half a second.
-const REASON_TICK: Duration = Duration::from_millis(20);
+const REASON_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct PlaceView {
     pub(crate) id: PlaceId,
@@ -189,7 +189,7 @@ impl PlaceView {
         loop {
             let changed = self.changed.notified();
             let remaining = self.lease.deadline().remaining().max(Duration::from_millis(1));
-            let tick = nap(if self.stands() { remaining } else { remaining.min(REASON_TICK) });
+            let tick = nap(if self.stands() { remaining } else { remaining.min(REASON_POLL_INTERVAL) });
             let over = self.lease.loss().is_some();
             let mut something = pin!(async {
                 tokio::select! {

@@ -25,7 +25,7 @@ use crate::printable::printable;
 use crate::session::core::Core;
 use crate::session::health::Health;
 use crate::session::lease::times;
-use crate::session::lease::{Lease, REASON_LIMIT};
+use crate::session::lease::{Lease, REASON_TIMEOUT};
 use crate::telemetry::hex;
 use crate::transport::warnings::RenewalFailure;
 use crate::transport::{Transport, with_first_reply};
@@ -261,6 +261,6 @@ fn needs_another(lease: &Lease, streams: usize) -> bool {
 /// Returns why etcd does not know the lease on a new stream: an operator has revoked it, or the history was rewound. A
 /// read shows which.
 async fn why_unknown(core: &Core, lease: &Lease) -> Loss {
-    let _ = timeout(REASON_LIMIT, core.revision()).await;
+    let _ = timeout(REASON_TIMEOUT, core.revision()).await;
     lease.loss().unwrap_or(Loss::Revoked)
 }

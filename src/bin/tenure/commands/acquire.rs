@@ -21,14 +21,14 @@ use crate::process::run;
 use crate::process::signals::{FORWARDED, Signals};
 
 /// If the wait takes longer, a message says who holds the lock: soon at a terminal, later in a log.
-const LONG_AT_TERMINAL: Duration = Duration::from_secs(1);
+const TERMINAL_WAIT_THRESHOLD: Duration = Duration::from_secs(1);
 const LONG_WAIT_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// How long this may take to find words when the limit has passed.
 const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long etcd remembers the last success of a job. A tenth of it, for the first success, is more than a month.
-const LAST_SUCCESS: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+const LAST_SUCCESS_RETENTION: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
     let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;
@@ -76,7 +76,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
     }
     let job = |session: &Session| {
-        let job = session.once(&name).keep_success(LAST_SUCCESS);
+        let job = session.once(&name).keep_success(LAST_SUCCESS_RETENTION);
         let job = if let Some(memory) = memory { job.keep(memory) } else { job };
         if at_most_once { job.at_most_once() } else { job }
     };
@@ -191,7 +191,7 @@ pub(super) async fn wait(
     let name = wanted.name;
     let telling = async {
         if !options.quiet {
-            sleep(if stderr().is_terminal() { LONG_AT_TERMINAL } else { LONG_WAIT_THRESHOLD }).await;
+            sleep(if stderr().is_terminal() { TERMINAL_WAIT_THRESHOLD } else { LONG_WAIT_THRESHOLD }).await;
             output.note(format_args!("{name}: waiting{}", wanted.obstacle(session).await));
         }
         std::future::pending().await

@@ -30,7 +30,7 @@ use crate::process::signals::{ENDING, Signals};
 const SUMMARY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a lease is asked for, at most.
-const ASK_PERIOD: Duration = Duration::from_millis(50);
+const LEASE_REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A connection that has been silent for so long is no open page, and may be closed for another one.
 const IDLE_CONNECTION_THRESHOLD: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
     let server =
         tokio::spawn(axum::serve(listener, pages::routes(address.ip(), prefix, shown, questions)).into_future());
     let mut periods = interval(SUMMARY_INTERVAL);
-    let mut asks = interval(ASK_PERIOD);
+    let mut asks = interval(LEASE_REQUEST_INTERVAL);
     periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
     asks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

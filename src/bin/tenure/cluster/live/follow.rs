@@ -16,8 +16,8 @@ use crate::options::Scope;
 const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// The pauses before the next try.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(200);
+const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) enum News {
@@ -31,7 +31,7 @@ pub(crate) enum News {
 
 /// Follows `scope` from what was read at `revision` on, for as long as somebody listens.
 pub(crate) async fn follow(reader: Reader, scope: Scope, mut revision: i64, news: Sender<News>) {
-    let mut pause = FIRST_PAUSE;
+    let mut pause = FIRST_RETRY_DELAY;
     while !news.is_closed() {
         let why = watch(&reader, &scope.prefix, revision, &news).await;
         let _ = news.send(News::Away(why)).await;
@@ -40,12 +40,12 @@ pub(crate) async fn follow(reader: Reader, scope: Scope, mut revision: i64, news
             match reader.all(&scope).await {
                 Ok(snapshot) => {
                     revision = snapshot.revision;
-                    pause = FIRST_PAUSE;
+                    pause = FIRST_RETRY_DELAY;
                     let _ = news.send(News::Read(snapshot)).await;
                     break;
                 }
                 Err(failure) => {
-                    pause = LONGEST_PAUSE.min(pause * 2);
+                    pause = LONGEST_RETRY_DELAY.min(pause * 2);
                     let _ = news.send(News::Away(failure.message)).await;
                 }
             }

@@ -19,10 +19,10 @@ use crate::cluster::snapshot::Snapshot;
 pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(5);
 
 /// How often to ask for the remaining time of a lease.
-const LEASE_AGE: Duration = Duration::from_secs(1);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an answer is kept. Within this time, each of a hundred thousand leases gets its turn.
-const LEASE_KEPT: Duration = Duration::from_secs(600);
+const LEASE_RETENTION: Duration = Duration::from_secs(600);
 
 pub(crate) struct Model {
     namespace: String,
@@ -266,7 +266,7 @@ impl Model {
             !name.queue.places().is_empty() || !name.handoffs.is_empty()
         });
         self.pools.retain(|pool| self.names.range(around(pool)).any(|(name, _)| is_of_pool(name, pool)));
-        self.leases.retain(|_, lease| now.duration_since(lease.asked) < LEASE_KEPT);
+        self.leases.retain(|_, lease| now.duration_since(lease.asked) < LEASE_RETENTION);
     }
 
     /// Returns the names that have entries, or had some a moment ago.
@@ -336,13 +336,13 @@ impl Model {
     }
 
     /// Returns the leases to ask for next, at most `count`: first the unknown ones, then those with the oldest answers,
-    /// if these are older than [`LEASE_AGE`].
+    /// if these are older than [`LEASE_POLL_INTERVAL`].
     pub(crate) fn due(&self, wanted: impl IntoIterator<Item = i64>, count: usize) -> Vec<i64> {
         let age =
             |lease: &i64| self.leases.get(lease).map_or(Duration::MAX, |known| self.now.duration_since(known.asked));
         let mut seen = HashSet::from([0]);
         let mut due: Vec<i64> =
-            wanted.into_iter().filter(|lease| seen.insert(*lease) && age(lease) > LEASE_AGE).collect();
+            wanted.into_iter().filter(|lease| seen.insert(*lease) && age(lease) > LEASE_POLL_INTERVAL).collect();
         due.sort_by_key(|lease| Reverse(age(lease)));
         due.truncate(count);
         due
