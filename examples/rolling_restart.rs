@@ -89,14 +89,14 @@ impl Replica {
     /// Stops this replica. If it leads, it first transfers to the best of the others.
     async fn stop(self, client: &mut Client) -> anyhow::Result<()> {
         if let Some(term) = self.election.term() {
-            let (heir, entries) = self.freshest(client).await?;
-            match term.transfer_to(&heir).await {
+            let (successor, entries) = self.freshest(client).await?;
+            match term.transfer_to(&successor).await {
                 Ok(()) => {
                     let leader = self.election.leader().await?.context("somebody leads")?;
-                    ensure!(leader.value() == heir.as_bytes(), "somebody else leads: {leader:?}");
-                    println!("handed over to {heir}, which has read {entries}");
+                    ensure!(leader.value() == successor.as_bytes(), "somebody else leads: {leader:?}");
+                    println!("handed over to {successor}, which has read {entries}");
                 }
-                Err(error) => println!("could not hand over to {heir}, so the next candidate leads: {error}"),
+                Err(error) => println!("could not hand over to {successor}, so the next candidate leads: {error}"),
             }
         }
         self.shutdown.cancel();

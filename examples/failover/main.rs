@@ -42,10 +42,10 @@ async fn main() -> anyhow::Result<ExitCode> {
     let session = role::builder(&etcd.endpoints, "demo", &namespace).open().await?;
 
     let stage = Stage::set(etcd.endpoints.clone(), namespace.clone())?;
-    let told = stop.run_until_cancelled(story::tell(stage, &session)).await;
+    let played = stop.run_until_cancelled(story::tell(stage, &session)).await;
     session.close().await?;
-    let Some(told) = told else { return Ok(interrupted()) };
-    let timeline = told?;
+    let Some(played) = played else { return Ok(interrupted()) };
+    let timeline = played?;
 
     nothing_is_left(&etcd.endpoints, &namespace).await?;
     timeline.checked("no key is left in etcd");

@@ -70,14 +70,14 @@ impl Batch {
         for request in requests {
             let newest_alike = batches.iter_mut().rev().find(|batch| batch.requests[0].can_share_with(&request));
             match newest_alike {
-                Some(batch) if batch.has_room(&request, limit) => batch.requests.push(request),
+                Some(batch) if batch.can_take(&request, limit) => batch.requests.push(request),
                 _ => batches.push(Self::of(request)),
             }
         }
         batches
     }
 
-    fn has_room(&self, request: &Request, limit: usize) -> bool {
+    fn can_take(&self, request: &Request, limit: usize) -> bool {
         let has_its_queue = self.requests.iter().any(|other| other.name.prefix() == request.name.prefix());
         !has_its_queue && request.operations().is_some_and(|more| self.operations() + more <= limit)
     }

@@ -167,7 +167,7 @@ struct Waits {
     /// By the create revisions of their keys. Across a rewind, two can have the same.
     places: BTreeSet<(Revision, PlaceId)>,
     /// Places that were not told yet that the lock is not free.
-    untold: Vec<PlaceId>,
+    unnotified: Vec<PlaceId>,
     /// The place whose predecessors are watched.
     followed: Option<PlaceId>,
     /// Who was last told of a key that may have no lease, and its create revision.

@@ -207,7 +207,7 @@ pub(crate) enum Outcome {
     Done,
     /// The term goes on: why.
     Refused(String),
-    /// It has ended, otherwise or with an heir that is not known.
+    /// It has ended, otherwise or with a successor that is not known.
     Lost,
     /// The leader did not wait for longer than this.
     Unanswered {

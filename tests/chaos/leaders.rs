@@ -119,7 +119,7 @@ async fn lead(worker: &Worker, election: &Election, term: Leadership, rng: &mut 
     }
     let to = tokio::select! {
         _ = term.lost() => None,
-        to = heir(worker, election, rng) => to,
+        to = successor(worker, election, rng) => to,
         () = samples(worker, &term) => None,
     };
     if let Some(to) = to {
@@ -144,7 +144,7 @@ async fn lead(worker: &Worker, election: &Election, term: Leadership, rng: &mut 
 }
 
 /// Mostly any candidate, once in a while one that does not stand; or the leadership is to be given up.
-async fn heir(worker: &Worker, election: &Election, rng: &mut Rng) -> Option<String> {
+async fn successor(worker: &Worker, election: &Election, rng: &mut Rng) -> Option<String> {
     if rng.u32(..4) == 0 {
         return None;
     }

@@ -196,10 +196,10 @@ async fn the_crates_log_escapes_what_others_have_written() -> TestResult {
         let held = hostile.mutex("name").lock().await?;
         assert!(session.mutex("name").force_release(held.token()).await?);
         let term = session.election("office").campaign("first").await?;
-        let mut heir = hostile.election("office").enqueue("second").await?;
-        let (moved, heir) = tokio::join!(term.transfer_to(HOSTILE), heir.granted());
+        let mut successor = hostile.election("office").enqueue("second").await?;
+        let (moved, successor) = tokio::join!(term.transfer_to(HOSTILE), successor.granted());
         moved?;
-        heir?.resign().await?;
+        successor?.resign().await?;
         soon("the hold is lost", held.lost()).await;
         drop(held);
         let text = String::from_utf8(log.0.lock().unwrap().clone())?;

@@ -88,15 +88,15 @@ async fn the_permissions_of_the_guide_suffice() -> TestResult {
         let mut seen = second.observe().await?;
         let leader = soon("an observation", seen.next()).await.expect("it goes on")?;
         assert!(matches!(leader, Observation::Leader(leader) if leader.value() == b"here"));
-        let mut heir = second.enqueue("second").await?;
+        let mut successor = second.enqueue("second").await?;
         assert_eq!(first.candidates().await?.len(), 2);
-        let (moved, heir) =
-            soon("the transfer", async { tokio::join!(term.transfer_to("other"), heir.granted()) }).await;
+        let (moved, successor) =
+            soon("the transfer", async { tokio::join!(term.transfer_to("other"), successor.granted()) }).await;
         moved?;
         assert_eq!(first.request_revocation("please").await?.len(), 1);
-        let heir = heir?;
-        assert_eq!(soon("the request", heir.revocation_requested()).await.reason(), "please");
-        assert!(first.force_release(heir.token()).await?);
+        let successor = successor?;
+        assert_eq!(soon("the request", successor.revocation_requested()).await.reason(), "please");
+        assert!(first.force_release(successor.token()).await?);
         Ok(())
     })
     .await

@@ -484,7 +484,7 @@ async fn a_candidate_does_not_lead_under_a_lease_that_took_its_key_too() -> Test
     on_etcd(async |world: &World| {
         let session = world.session().await?;
         let election = session.election("name");
-        for trial in 0..if short() { 20 } else { 60 } {
+        for round in 0..if short() { 20 } else { 60 } {
             let term = election.campaign("first").await?;
             let mut ticket = election.enqueue("second").await?;
             let next = tokio::spawn(async move { ticket.granted().await });
@@ -492,7 +492,7 @@ async fn a_candidate_does_not_lead_under_a_lease_that_took_its_key_too() -> Test
             let revoked = term.lease();
             world.client().lease_revoke(revoked).await?;
             let next = soon("it leads under the next lease", next).await??;
-            assert_ne!(next.lease(), revoked, "trial {trial}");
+            assert_ne!(next.lease(), revoked, "round {round}");
             drop(term);
             next.resign().await?;
         }

@@ -69,8 +69,8 @@ async fn tokens(election: &Election) -> TestResult<Vec<FencingToken>> {
 
 /// All keys of the exchange are gone.
 async fn all_is_taken_away(world: &World) {
-    for room in ["~session/transfer/", "~session/consent/"] {
-        equals(room, Vec::<String>::new(), async || world.keys(room).await).await;
+    for prefix in ["~session/transfer/", "~session/consent/"] {
+        equals(prefix, Vec::<String>::new(), async || world.keys(prefix).await).await;
     }
 }
 

@@ -411,7 +411,7 @@ async fn a_candidate_dropped_while_it_gives_way_is_not_waited_for() -> TestResul
         let named = async |identity: &str| -> TestResult<Session> {
             Ok(world.builder().ttl(LONG).identity(identity).open().await?)
         };
-        let [leader, between, heir] = [named("leader").await?, named("between").await?, named("heir").await?];
+        let [leader, between, successor] = [named("leader").await?, named("between").await?, named("successor").await?];
         for drops in drops(world) {
             for polls in 0.. {
                 let case = format!("{polls} polls since it was asked, {drops:?}");
@@ -420,9 +420,9 @@ async fn a_candidate_dropped_while_it_gives_way_is_not_waited_for() -> TestResul
                 let election = between.election("name");
                 let mut giving_way = ByHand::new(election.campaign(""));
                 giving_way.poll_until_queued(world, "name/", 2).await;
-                let mut next = heir.election("name").enqueue("").await?;
+                let mut next = successor.election("name").enqueue("").await?;
                 let next = tokio::spawn(async move { next.granted().await });
-                let transfer = tokio::spawn(async move { term.transfer_to("heir").await });
+                let transfer = tokio::spawn(async move { term.transfer_to("successor").await });
                 let progress = giving_way.poll(polls, drops).await;
                 drop(giving_way);
                 assert!(!matches!(progress, Progress::Ready(_)), "{case}");

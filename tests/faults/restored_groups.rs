@@ -256,11 +256,11 @@ async fn a_transfer_of_the_leadership_ends_and_the_next_one_works() -> TestResul
             let leader = named(world, "leader").await?;
             let term = Arc::new(leader.election("e").campaign("").await?);
             let mut tickets = Vec::new();
-            for identity in ["between", "heir"] {
+            for identity in ["between", "successor"] {
                 tickets.push(named(world, identity).await?.election("e").enqueue("").await?);
             }
             let going = term.clone();
-            let transfer = tokio::spawn(async move { going.transfer_to("heir").await });
+            let transfer = tokio::spawn(async move { going.transfer_to("successor").await });
             equals("requests", 1, async || world.keys("~session/transfer/").await.len()).await;
             let operator = Operator::prepare(world, way).await?;
             term.proclaim("later").await?;
@@ -285,8 +285,8 @@ async fn a_transfer_of_the_leadership_ends_and_the_next_one_works() -> TestResul
             soon("the next transfer", term.transfer_to("leader")).await?;
             soon("the transfer's aim leads", again).await??.resign().await?;
             next().await?.resign().await?;
-            for room in ["~session/transfer/", "~session/consent/"] {
-                equals(room, Vec::<String>::new(), async || world.keys(room).await).await;
+            for prefix in ["~session/transfer/", "~session/consent/"] {
+                equals(prefix, Vec::<String>::new(), async || world.keys(prefix).await).await;
             }
             Ok(())
         })

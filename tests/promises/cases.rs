@@ -111,12 +111,12 @@ async fn step_down_succeeds_if_the_work_hands_over() -> TestResult {
     let election = etcd.session(TTL).await?.election("e").grace(TTL);
     let work = |term: Arc<Leadership>| async move {
         term.ending().cancelled().await;
-        let _ = term.transfer_to("heir").await;
+        let _ = term.transfer_to("successor").await;
     };
     let _running = tokio::spawn(election.clone().run("", CancellationToken::new(), work));
     until("it leads", async || election.term().is_some()).await;
-    let heir = Session::builder(etcd.client().await?).identity("heir").open().await?;
-    let _ticket = heir.election("e").enqueue("").await?;
+    let successor = Session::builder(etcd.client().await?).identity("successor").open().await?;
+    let _ticket = successor.election("e").enqueue("").await?;
     assert!(soon("it returns", election.step_down()).await?);
     Ok(())
 }

@@ -105,7 +105,7 @@ fn read_again(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Says what a file holds in which `wanted` was not found. Quotes nothing of it, because it may be secret.
 fn content(bytes: &[u8], wanted: &str) -> &'static str {
-    const MARKS: [(&str, &str); 5] = [
+    const PEM_LABELS: [(&str, &str); 5] = [
         ("ENCRYPTED", "an encrypted key: decrypt it with `openssl pkey`"),
         ("PRIVATE KEY-", "a private key"),
         ("PUBLIC KEY-", "a public key"),
@@ -113,7 +113,7 @@ fn content(bytes: &[u8], wanted: &str) -> &'static str {
         ("CERTIFICATE-", "a certificate"),
     ];
     let Ok(text) = str::from_utf8(bytes) else { return "binary data, such as DER: convert it with `openssl`" };
-    match MARKS.into_iter().find(|(mark, _)| text.contains(mark)) {
+    match PEM_LABELS.into_iter().find(|(label, _)| text.contains(label)) {
         Some((_, found)) if found == wanted => "PEM with damaged or indented lines",
         Some((_, found)) => found,
         None => "other text",

@@ -237,7 +237,7 @@ impl Queue {
         let asks = !place.has_checked_kind && met.iter().any(|listed| place.rule.mismatch(listed.stated).is_some());
         if asks {
             place.has_checked_kind = true;
-            self.waits.untold.retain(|other| *other != id);
+            self.waits.unnotified.retain(|other| *other != id);
             self.take_step(id, Step::CheckKind);
         }
         asks
@@ -261,7 +261,7 @@ impl Queue {
             Place { stage: Stage::Enters, tries: Some(1..), .. } => self.take_step(id, Step::Try(0)),
             Place { stage: Stage::Enters, .. } => self.take_step(id, Step::Enter),
             Place { stage: Stage::Waits(_), .. } => {
-                self.waits.untold.push(id);
+                self.waits.unnotified.push(id);
                 context.tell(id, PlaceEvent::Queued);
             }
             Place { stage: Stage::Holds | Stage::Ended, .. } => {}

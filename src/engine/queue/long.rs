@@ -124,8 +124,8 @@ impl Queue {
         };
         let others = self.older_keys(first).map(|listed| &listed.key).filter(|key| !self.owners.contains_key(*key));
         // The place's own key takes one operation of the transaction.
-        let room = self.chunk_size(context).max(2) - 1;
-        let mut keys: Vec<Key> = others.filter(|key| has_gap(key)).take(room).cloned().collect();
+        let most = self.chunk_size(context).max(2) - 1;
+        let mut keys: Vec<Key> = others.filter(|key| has_gap(key)).take(most).cloned().collect();
         keys.push(self.places[&id].key.clone());
         self.read(context, id, Op::Probe(keys));
     }

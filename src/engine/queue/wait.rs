@@ -49,7 +49,7 @@ impl Queue {
             self.grant(context, (created, id));
         }
         // Nobody waits any more: close the watches of other keys, and ask nobody for a receipt.
-        self.waits.untold.clear();
+        self.waits.unnotified.clear();
         self.waits.inconclusive_lists = 0;
         self.watch_only(context, &[]);
         self.ask(context, None);
@@ -201,10 +201,10 @@ impl Queue {
 
     /// Tells the new waiters that the lock is not free, unless only keys that the session is deleting are in the way.
     fn tell_behind(&mut self, context: &mut Context, first: (Revision, PlaceId)) {
-        if self.waits.untold.is_empty() || !self.waits_for_others(first) {
+        if self.waits.unnotified.is_empty() || !self.waits_for_others(first) {
             return;
         }
-        for id in take(&mut self.waits.untold).into_iter().filter(|id| self.places.contains_key(id)) {
+        for id in take(&mut self.waits.unnotified).into_iter().filter(|id| self.places.contains_key(id)) {
             context.tell(id, PlaceEvent::Behind);
         }
     }

@@ -115,9 +115,9 @@ impl World {
         let died = deletion.expect("an operator took it").at;
         let session = &self.sessions[s];
         let before = self.etcd.store.past(died - 1);
-        let mut untold = session.stream.watches.iter().flat_map(|watch| &watch.untold);
+        let mut undelivered = session.stream.watches.iter().flat_map(|watch| &watch.undelivered);
         let will_hear = session.stream.state == StreamState::Dead
-            || untold.any(|(at, keys)| *at == died && keys.contains(&place.key));
+            || undelivered.any(|(at, keys)| *at == died && keys.contains(&place.key));
         let was_true = self.has_room(place, &before, counts) && cause != Some(Cause::Receipt);
         assert!(was_true || will_hear, "task {t} holds by a grant that was never true");
         // The end of its own lease lets nobody in. A reader's list does not show its own key, nor does a receipt.

@@ -42,7 +42,7 @@ pub(super) struct SimWatch {
     start: Option<Revision>,
     has_begun: bool,
     /// What has not reached the session yet: the keys that a revision has deleted, or none where the watch begins.
-    pub(super) untold: VecDeque<(Revision, Vec<Key>)>,
+    pub(super) undelivered: VecDeque<(Revision, Vec<Key>)>,
 }
 
 #[derive(Default)]
@@ -99,16 +99,16 @@ impl SimStream {
 
     pub(super) fn can_advance(&self, w: usize) -> bool {
         let is_open = self.state != StreamState::Dead;
-        self.watches.get(w).is_some_and(|watch| !watch.untold.is_empty() || is_open && !watch.has_begun)
+        self.watches.get(w).is_some_and(|watch| !watch.undelivered.is_empty() || is_open && !watch.has_begun)
     }
 
     /// A watch begins at a member that lags by so many revisions, or a response arrives. Returns its revision.
     pub(super) fn advance(&mut self, w: usize, store: &Store, lag: Revision) -> Option<Revision> {
         let watch = &mut self.watches[w];
-        let Some((at, keys)) = watch.untold.pop_front() else {
+        let Some((at, keys)) = watch.undelivered.pop_front() else {
             let now = (store.revision - lag).max(1);
             watch.has_begun = true;
-            watch.untold.push_back((now, Vec::new()));
+            watch.undelivered.push_back((now, Vec::new()));
             watch.note(store.since(watch.start.unwrap_or(now + 1)));
             return None;
         };
@@ -144,7 +144,14 @@ impl SimStream {
         {
             match request {
                 Sending::Create { key, id, scope, start } => {
-                    self.watches.push(SimWatch { id, key, scope, start, has_begun: false, untold: VecDeque::new() });
+                    self.watches.push(SimWatch {
+                        id,
+                        key,
+                        scope,
+                        start,
+                        has_begun: false,
+                        undelivered: VecDeque::new(),
+                    });
                 }
                 Sending::Cancel(id) => self.watches.retain(|watch| watch.id != id),
             }
@@ -159,7 +166,7 @@ impl SimWatch {
             let is_watched = |key: &&Key| **key == self.key || self.scope != Scope::Key && key.starts_with(&self.key);
             let keys: Vec<Key> = deleted.filter(is_watched).cloned().collect();
             if !keys.is_empty() {
-                self.untold.push_back((changes[0].at, keys));
+                self.undelivered.push_back((changes[0].at, keys));
             }
         }
     }

@@ -27,11 +27,11 @@ pub(super) fn check(facts: &Facts, found: &mut Vec<Violation>) {
 
 /// Who was asked to release, by name and token, and when first.
 pub(super) fn asked(facts: &Facts) -> HashMap<(&str, i64), Nanos> {
-    let room = format!("{NAMESPACE}~session/revoke/");
+    let prefix = format!("{NAMESPACE}~session/revoke/");
     let mut asked = HashMap::new();
     for event in facts.events.iter().filter(|event| event.by == DIRECTOR) {
         if let What::Put { key, value, .. } = &event.what
-            && let Some(key) = key.strip_prefix(&room)
+            && let Some(key) = key.strip_prefix(&prefix)
         {
             let (name, _) = key.rsplit_once('/').expect("it is beside a queue");
             let Request { tokens } = serde_json::from_str(value).expect("requests are JSON");

@@ -80,7 +80,7 @@ impl<'a> Run<'a> {
                 };
                 self.tell(&format!("{}: {}: {contender}", place.id(), case.title));
                 let outcome = self.once(contender, arguments, etcd).await?;
-                self.told(place, case, contender, &outcome);
+                self.report(place, case, contender, &outcome);
                 let case = case.id.clone();
                 let contender = contender.to_owned();
                 records.add(Record { case, place, round, contender, outcome }, arguments)?;
@@ -116,7 +116,7 @@ impl<'a> Run<'a> {
         self.bar.set_message(message.to_owned());
     }
 
-    fn told(&self, place: Place, case: &Case, contender: &str, outcome: &Outcome) {
+    fn report(&self, place: Place, case: &Case, contender: &str, outcome: &Outcome) {
         self.bar.inc(1);
         if !self.bar.is_hidden() && !matches!(outcome, Outcome::Failed(_)) {
             return;

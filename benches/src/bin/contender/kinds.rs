@@ -47,8 +47,8 @@ pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
     let mut bench = Bench::open(settings, "kinds").await?;
     let ours = bench.session().await?;
     let other = bench.session().await?;
-    let heir = bench.builder().identity("heir").open().await?;
-    let sessions = [ours, other, heir];
+    let successor = bench.builder().identity("successor").open().await?;
+    let sessions = [ours, other, successor];
     let mut measured: [Distribution; MEASURED.len()] = std::array::from_fn(|_| Distribution::new());
     for turn in 0..warmup + n {
         let taken = everything(&bench, &sessions).await?;
@@ -67,7 +67,7 @@ pub async fn run(Options { settings, n, warmup }: Options) -> Result<()> {
 }
 
 /// One of each in turn, so that all meet the machine at the same speed.
-async fn everything(bench: &Bench, [ours, other, heir]: &[Session; 3]) -> Result<[Nanos; MEASURED.len()]> {
+async fn everything(bench: &Bench, [ours, other, successor]: &[Session; 3]) -> Result<[Nanos; MEASURED.len()]> {
     let mutex = ours.mutex(bench.name("mutex"));
     let rwlock = ours.rwlock(bench.name("rwlock"));
     let semaphore = ours.semaphore(bench.name("semaphore"), 3);
@@ -97,7 +97,7 @@ async fn everything(bench: &Bench, [ours, other, heir]: &[Session; 3]) -> Result
             now() - begun
         },
         requested(&bench.name("requested"), ours, other).await?,
-        transferred(&bench.name("transferred"), [ours, other, heir]).await?,
+        transferred(&bench.name("transferred"), [ours, other, successor]).await?,
     ])
 }
 
@@ -126,17 +126,17 @@ async fn requested(name: &str, ours: &Session, other: &Session) -> Result<Nanos>
 }
 
 /// From the call until the named candidate leads, where one stands before it.
-async fn transferred(name: &str, [ours, other, heir]: [&Session; 3]) -> Result<Nanos> {
+async fn transferred(name: &str, [ours, other, successor]: [&Session; 3]) -> Result<Nanos> {
     let term = ours.election(name).campaign("").await?;
     let mut before = other.election(name).enqueue("").await?;
-    let mut last = heir.election(name).enqueue("").await?;
+    let mut last = successor.election(name).enqueue("").await?;
     let leading = tokio::spawn(async move {
         let term = last.granted().await;
         (now(), term)
     });
     let standing = tokio::spawn(async move { before.granted().await });
     let begun = now();
-    term.transfer_to(heir.identity()).await?;
+    term.transfer_to(successor.identity()).await?;
     let (led, term) = timeout(LIMIT, leading).await.context("nobody leads")??;
     term?.resign().await?;
     timeout(LIMIT, standing).await.context("who gave way never leads")???.resign().await?;

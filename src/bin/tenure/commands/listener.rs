@@ -77,8 +77,8 @@ impl LimitedListener {
         Ok((Self { listener, free: Arc::new(Semaphore::new(CONNECTIONS)), open: Vec::new(), protected }, address))
     }
 
-    /// Waits until there is room for one more connection.
-    async fn room(&self) -> OwnedSemaphorePermit {
+    /// Waits until one more connection is allowed.
+    async fn permit(&self) -> OwnedSemaphorePermit {
         loop {
             if self.free.available_permits() == 0 {
                 self.close_most_silent();
@@ -105,7 +105,7 @@ impl Listener for LimitedListener {
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         let (stream, address) = Listener::accept(&mut self.listener).await;
-        let counted = self.room().await;
+        let counted = self.permit().await;
         let timer = Arc::new(SilenceTimer(Mutex::new(Box::pin(sleep(IDLE_TIMEOUT)))));
         self.open.retain(|timer| timer.strong_count() > 0);
         self.open.push(Arc::downgrade(&timer));
