@@ -3,14 +3,15 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tracing::Level;
+use tracing::subscriber::{DefaultGuard, NoSubscriber};
+use tracing::{Dispatch, Level, Subscriber};
 use tracing_subscriber::filter::{Targets, filter_fn};
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -41,6 +42,14 @@ impl Wake for Panics {
     fn wake(self: Arc<Self>) {
         panic!("on purpose");
     }
+}
+
+/// Lets `subscriber` hear this thread. While a process has only one subscriber, `tracing` asks the thread that first reaches an
+/// event whether anybody wants it, and remembers the answer. That may be another test's thread. So this keeps a second one.
+fn listen(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
+    static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
+    LazyLock::force(&SECOND);
+    tracing::subscriber::set_default(subscriber)
 }
 
 /// Ends a session that holds a lock by a panic, and checks everything that depends on it.
@@ -100,7 +109,7 @@ async fn a_panic_in_the_renewal_loop_ends_the_session() {
     let of_renewal = Targets::new().with_target("tenure::session::renewal", Level::WARN);
     let warnings = tracing_subscriber::fmt().with_writer(panics).finish().with(of_renewal);
     ends(Loss::Revoked, async |session| {
-        let _logging = tracing::subscriber::set_default(warnings);
+        let _logging = listen(warnings);
         let mut client = session.core().client.lease_client();
         client.revoke(session.lease_id()).await.expect("it stood");
         let mut health = session.health();
@@ -138,9 +147,7 @@ async fn a_panic_in_the_span_of_a_hold_leaves_no_key() {
     let panics = || -> std::io::Sink { panic!("on purpose") };
     let of_holds = filter_fn(|metadata| metadata.is_span() && metadata.name() == "hold");
     let spans = tracing_subscriber::fmt().with_span_events(FmtSpan::NEW).with_writer(panics).finish().with(of_holds);
-    let logging = tracing::subscriber::set_default(spans);
-    // Another test may have had `tracing` remember just now that nobody wants these spans.
-    tracing::callsite::rebuild_interest_cache();
+    let logging = listen(spans);
     let mutex = session.mutex("name");
     let locked = tokio::spawn(async move { mutex.lock().await }).await;
     drop(logging);
