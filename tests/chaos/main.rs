@@ -99,8 +99,12 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     // As with any other test, names on the command line choose.
-    let skipped: Vec<_> = arguments.windows(2).filter(|pair| pair[0] == "--skip").map(|pair| &pair[1]).collect();
-    let names: Vec<_> = arguments.iter().filter(|word| !word.starts_with('-') && !skipped.contains(word)).collect();
+    let values_of = |options: &[&str]| -> Vec<&String> {
+        arguments.windows(2).filter(|pair| options.contains(&pair[0].as_str())).map(|pair| &pair[1]).collect()
+    };
+    let skipped = values_of(&["--skip"]);
+    let values = values_of(&["--skip", "--test-threads", "--color", "--format", "--logfile"]);
+    let names: Vec<_> = arguments.iter().filter(|word| !word.starts_with('-') && !values.contains(word)).collect();
     let is_among = |names: &[&String]| names.iter().any(|name| "chaos".contains(name.as_str()));
     if is_among(&skipped) || !names.is_empty() && !is_among(&names) {
         return ExitCode::SUCCESS;
