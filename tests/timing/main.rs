@@ -1,4 +1,4 @@
-//! Tests that measure time, or need the processors. They run only with `--include-ignored`.
+//! Tests that measure time, or need the processors. They are ignored by default.
 
 #[path = "../common/mod.rs"]
 mod common;
