@@ -70,6 +70,25 @@ async fn partitions_with_a_backlog_move_and_all_get_their_turns() -> TestResult 
     }
 }
 
+#[tokio::test]
+async fn partitions_are_shared_in_proportion_to_the_weights() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let shutdown = CancellationToken::new();
+    let mut replicas = Vec::new();
+    for (value, weight) in [("a", 2), ("b", 1), ("c", 0)] {
+        let partitions = etcd.session(LONG).await?.partitions("p", 6).weight(weight);
+        replicas.push(tokio::spawn(partitions.run(value, shutdown.clone(), |_| pending())));
+    }
+    let watching = etcd.session(LONG).await?;
+    equals("members", 3, async || watching.group("p").members().await.map_or(0, |members| members.len())).await;
+    are_held(watching, "aaaabb").await;
+    shutdown.cancel();
+    for replica in replicas {
+        soon("it stops", replica).await??;
+    }
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_oldest_member_decides_the_number_of_partitions() -> TestResult {
     let etcd = distant_etcd();
