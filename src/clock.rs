@@ -117,7 +117,7 @@ pub(crate) fn nap(duration: Duration) -> Sleep {
 /// The time of the runtime in whose context this is called, if its clock is paused or has been. Such a clock does not
 /// keep pace with the system's: a reading of the system's clock does not lie between two readings of it.
 #[cfg(feature = "fake")]
-fn paused() -> Option<Moment> {
+pub(crate) fn paused() -> Option<Moment> {
     use std::sync::LazyLock;
     use std::time::Instant;
     /// One instant on both clocks of the system.

@@ -1,12 +1,14 @@
 //! Sessions, locks and elections on the etcd in memory, with all its faults, in virtual time.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use tenure::etcd_client::{Client, GetOptions, GetResponse, PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Health, Loss, Observation, Result};
+use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -304,7 +306,7 @@ async fn a_run_whose_work_returns_at_once_campaigns_less_and_less_often() -> Res
 #[test]
 fn the_same_test_gives_the_same_history() {
     let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
         runtime.expect("a runtime").block_on(async {
             let (etcd, begun, mut history) = (FakeEtcd::new(), Instant::now(), Vec::new());
             let (first, second) = (etcd.session(TTL).await?, etcd.session(TTL).await?);
@@ -439,6 +441,27 @@ async fn a_subscriber_may_ask_for_the_health_when_it_changes() -> Result<()> {
     health.wait_for(|health| matches!(health, Health::Jeopardy(_))).await.expect("the session lives");
     etcd.resume();
     health.wait_for(Health::is_safe).await.expect("the session lives");
+    Ok(())
+}
+
+/// A paused clock runs ahead while its runtime waits for another thread. So the tests of one program must not wait for each other.
+#[tokio::test(start_paused = true)]
+async fn sessions_that_open_in_another_test_cost_no_time() -> Result<()> {
+    let other_test = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
+    let begin_to_open = async {
+        let etcd = Arc::new(FakeEtcd::new());
+        etcd.freeze();
+        for _ in 0..100 {
+            let etcd = etcd.clone();
+            tokio::spawn(async move { etcd.session(TTL).await });
+        }
+        sleep(Duration::from_millis(100)).await;
+    };
+    std::thread::scope(|scope| scope.spawn(|| other_test.block_on(begin_to_open)).join()).expect("it does not panic");
+
+    let opened = timeout(Duration::from_secs(1), FakeEtcd::new().session(TTL)).await;
+    other_test.shutdown_background();
+    opened.expect("it waits for nobody")?.close().await?;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Gets the first lease of a session, when many sessions of the process want one.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -18,7 +18,17 @@ use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT};
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
 const OPENING: usize = 32;
-static PERMITS: Semaphore = Semaphore::const_new(OPENING);
+
+/// A paused clock has its own permits: it would run ahead while its test waits for those that another test holds.
+fn permits() -> Arc<Semaphore> {
+    static OF_PROCESS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(OPENING)));
+    #[cfg(feature = "fake")]
+    if crate::clock::paused().is_some() {
+        thread_local!(static OF_THREAD: Arc<Semaphore> = Arc::new(Semaphore::new(OPENING)));
+        return OF_THREAD.with(Arc::clone);
+    }
+    OF_PROCESS.clone()
+}
 
 impl Renewer {
     /// Gets the first lease. If etcd cannot be reached, this fails soon, because the caller waits for the session.
@@ -30,7 +40,7 @@ impl Renewer {
         let mut earlier = None;
         let mut delays = backoff::delays();
         loop {
-            let permit = PERMITS.acquire().await.expect("it is never closed");
+            let permit = permits().acquire_owned().await.expect("it is never closed");
             // Waiting for a permit does not count against etcd's time limit, but it counts against `patience`.
             let started = *begun.get_or_insert_with(|| if patience.is_some() { asked } else { Instant::now() });
             let connect = patience.unwrap_or(CONNECT_TIMEOUT);
