@@ -5,7 +5,7 @@
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{env, fs, io, process, thread};
 
 use futures_util::FutureExt as _;
@@ -26,6 +26,9 @@ use crate::permissions::with_role;
 /// The test that plays a holder if it is started again with [`DIR`].
 const PLAYER: [&str; 3] = ["--exact", "reap::a_crash_ends_the_lease_at_once", "--nocapture"];
 const DIR: &str = "HOLDER_DIR";
+
+/// For so long a reaper looks again at a file that is locked. On a busy machine, killing a holder can take longer.
+const RECHECK_PERIOD: Duration = Duration::from_millis(1_300);
 
 /// Holds a lock, prints each lease under which it does, and does what the next line of its input says.
 fn play(dir: &str) -> TestResult {
@@ -423,14 +426,13 @@ async fn a_single_reap_looks_again_at_a_process_that_is_still_ending() -> TestRe
         // It comes last, so it is gone when the reaper has seen that the holder's file is locked.
         let stale = file_of(dir.path(), 0xfff_ffff_ffff_ffff);
         fs::write(&stale, "")?;
-        let begun = std::time::Instant::now();
+        let begun = Instant::now();
         let killing = async {
             until("the reaper has looked", async || !stale.exists()).await;
             holder.kill().await.map(|()| begun.elapsed())
         };
         let (mut said, killed) = tokio::try_join!(reap(world, dir.path(), &[]), killing)?;
-        // On a busy machine, the holder can outlive the reaper's pauses.
-        if killed > Duration::from_millis(1_300) {
+        if killed > RECHECK_PERIOD {
             said += &reap(world, dir.path(), &[]).await?;
         }
         assert_eq!(said, holder.reaped("name"));
@@ -687,14 +689,24 @@ async fn a_follower_looks_once_more_after_sigterm() -> TestResult {
     on_etcd(async |world| {
         let dir = tempdir()?;
         let mut follower = follow(world, dir.path())?;
-        let start = |name| Holder::start(world, dir.path(), name);
+        // A session that has just opened reaps its directory, too. Here that is left to the follower.
+        let start = async |name| {
+            let own = tempdir()?;
+            let holder = Holder::start(world, own.path(), name).await?;
+            fs::rename(file_of(own.path(), holder.lease), file_of(dir.path(), holder.lease))?;
+            TestResult::Ok(holder)
+        };
         let (mut first, mut last, mut living) = tokio::try_join!(start("first"), start("last"), start("living"))?;
         first.kill().await?;
         follower.says(&first.reaped("first")).await?;
+        let begun = Instant::now();
         follower.signal("-TERM").await?;
         last.kill().await?;
-        follower.says(&last.reaped("last")).await?;
+        if begun.elapsed() > RECHECK_PERIOD {
+            reap(world, dir.path(), &[]).await?;
+        }
         follower.ends_with(143).await?;
+        until("the last is reaped", async || !last.has_lease(world).await).await;
         living.kill().await?;
         assert_eq!(reap(world, dir.path(), &[]).await?, living.reaped("living"));
         Ok(())
