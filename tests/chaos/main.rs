@@ -119,6 +119,7 @@ fn main() -> ExitCode {
     }
     // As the other test programs sum up, for those who count tests.
     let (verdict, passed) = if outcome.is_ok() { ("ok", 1) } else { ("FAILED", 0) };
+    println!("test chaos ... {verdict}");
     println!("test result: {verdict}. {passed} passed; {} failed; 0 ignored", 1 - passed);
     if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
