@@ -18,7 +18,7 @@ pub(crate) const OFFICE: &str = "office";
 pub(crate) const RANKED: &str = "ranked";
 
 /// Stands again and again, with a priority that grows with the time. So the newest candidate is the preferred one, and
-/// has to pass all others. An older version has no priorities: its candidates stand in between.
+/// has to pass all others.
 pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
     while !worker.finish.is_cancelled() {
         let (ask, shutdown) = (worker.next_ask(), worker.finish.child_token());
@@ -27,7 +27,6 @@ pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
         worker.log.say(What::Asked { ask, name: RANKED.to_owned(), kind: Kind::Election, how });
         let priority = u32::try_from(now() / SECOND).expect("the machine has not run for a century");
         let election = worker.session.election(RANKED).grace(millis(100));
-        #[cfg(not(older))]
         let election = election.priority(priority).min_term(millis(200));
         let run = election.clone().run(worker.session.identity(), shutdown.clone(), async |term| {
             let (hold, key) = (Worker::hold(&term), term.key().to_owned());
@@ -37,14 +36,13 @@ pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
                 work.sample(&term);
                 sleep(SAMPLE).await;
             }
-            if cfg!(not(older)) && worker.session.health().borrow().is_safe() && !worker.finish.is_cancelled() {
+            if worker.session.health().borrow().is_safe() && !worker.finish.is_cancelled() {
                 worker.tried("lead until a higher priority comes", !shutdown.is_cancelled());
             }
         });
         let stop = async {
             shutdown.run_until_cancelled(sleep(millis(patience))).await;
             // A leader stays until the others have had the time to outrank it.
-            #[cfg(not(older))]
             if let Some(term) = election.term() {
                 let _ = timeout(millis(8_000), term.ending().cancelled()).await;
                 let _ = timeout(millis(100), term.lost()).await;

@@ -28,7 +28,6 @@
 mod check;
 mod commands;
 mod datagrams;
-#[cfg(not(older))]
 mod duty;
 mod faults;
 mod figures;
@@ -42,7 +41,6 @@ mod locks;
 mod long;
 #[path = "../common/mesh.rs"]
 mod mesh;
-#[cfg(not(older))]
 mod numbers;
 #[path = "../../src/testing/port.rs"]
 mod port;

@@ -40,7 +40,6 @@ pub(crate) struct Config {
     pub(crate) ttl: Duration,
     /// The set in a file.
     pub(crate) file: PathBuf,
-    /// An older version of the crate has none.
     pub(crate) lease_dir: Option<PathBuf>,
 }
 
@@ -180,9 +179,7 @@ async fn mixed(worker: &Arc<Worker>, mut seeds: fastrand::Rng) {
         tasks.spawn(leaders::deputy(worker.clone(), seeds.fork()));
     }
     tasks.spawn(leaders::preferred(worker.clone(), seeds.fork()));
-    #[cfg(not(older))]
     tasks.spawn(crate::numbers::numbers(worker.clone(), seeds.fork()));
-    #[cfg(not(older))]
     tasks.spawn(crate::duty::stand(worker.clone(), seeds.fork()));
     tasks.spawn(shares::shares(worker.clone(), seeds.fork()));
     tasks.spawn(requests::desk(worker.clone(), seeds.fork()));
@@ -212,7 +209,6 @@ pub(crate) async fn open(config: &Config, ttl: Duration) -> (Client, Session) {
         {
             builder = builder.direct(direct);
         }
-        #[cfg(not(older))]
         if let Some(dir) = &config.lease_dir {
             builder = builder.lease_dir(dir);
         }

@@ -71,10 +71,6 @@ impl Injector {
 
     /// The proxies of one slot answer every fourth request for keys by themselves. They pass half of those on first.
     pub(super) async fn proxy_answers(&self, mut rng: Rng, length: Duration) -> Result {
-        // Release 0.1.1 takes Envoy's answer for proof that nothing was sent.
-        if std::env::var_os("TENURE_CHAOS_OLDER").is_some() {
-            return Ok(());
-        }
         let _lasting = self.begin(Fault::ProxyAnswers, format!("slot {MESHED}"));
         for mesh in &self.stage.meshes {
             let mut rng = rng.fork();
