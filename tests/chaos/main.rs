@@ -65,6 +65,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use libtest_mimic::{Arguments, Trial};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -92,34 +93,9 @@ fn main() -> ExitCode {
     {
         return check_again(Path::new(file));
     }
-    if arguments.iter().any(|argument| argument == "--list") {
-        println!("chaos: test");
-        return ExitCode::SUCCESS;
-    }
-    // As with any other test, names on the command line choose.
-    let values_of = |options: &[&str]| -> Vec<&String> {
-        arguments.windows(2).filter(|pair| options.contains(&pair[0].as_str())).map(|pair| &pair[1]).collect()
-    };
-    let skipped = values_of(&["--skip"]);
-    let values = values_of(&["--skip", "--test-threads", "--color", "--format", "--logfile"]);
-    let names: Vec<_> = arguments.iter().filter(|word| !word.starts_with('-') && !values.contains(word)).collect();
-    let is_among = |names: &[&String]| names.iter().any(|name| "chaos".contains(name.as_str()));
-    if is_among(&skipped) || !names.is_empty() && !is_among(&names) {
-        return ExitCode::SUCCESS;
-    }
-    if !arguments.iter().any(|argument| argument == "--ignored" || argument == "--include-ignored") {
-        println!("test chaos ... ignored, long, and measures time");
-        return ExitCode::SUCCESS;
-    }
-    let outcome = direct();
-    if let Err(error) = &outcome {
-        eprintln!("chaos: {error}");
-    }
-    // As the other test programs sum up, for those who count tests.
-    let (verdict, passed) = if outcome.is_ok() { ("ok", 1) } else { ("FAILED", 0) };
-    println!("test chaos ... {verdict}");
-    println!("test result: {verdict}. {passed} passed; {} failed; 0 ignored", 1 - passed);
-    if outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    // It is long, and measures time.
+    let chaos = Trial::test("chaos", || Ok(direct()?)).with_ignored_flag(true);
+    libtest_mimic::run(&Arguments::from_args(), vec![chaos]).exit_code()
 }
 
 fn direct() -> Result {
