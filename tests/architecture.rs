@@ -34,7 +34,19 @@ const LAYERS: &[(&str, &[&str])] = &[
 /// Decisions without I/O: no client, no runtime, no clock of their own.
 const PURE: [&str; 7] =
     ["once::date", "once::status", "once::times", "partitions::assignment", "engine", "session::lease::times", "kind"];
-const IMPURE: [&str; 4] = ["tokio", "etcd_client", "std::time::Instant", "fastrand"];
+const IMPURE: [&str; 11] = [
+    "tokio",
+    "etcd_client",
+    "fastrand",
+    "getrandom",
+    "Instant",
+    "::now",
+    ".elapsed(",
+    "async",
+    "thread::",
+    "fs::",
+    "env::",
+];
 
 /// The files of one crate: the library or the command.
 struct Sources {
@@ -278,13 +290,14 @@ fn decisions_are_made_without_io() {
     let library = library();
     let is_pure = |module: &str| PURE.iter().any(|pure| module == *pure || module.starts_with(&format!("{pure}::")));
     let mut impure = Vec::new();
-    for (module, paths) in library.paths.iter().filter(|(module, _)| is_pure(module)) {
+    for (module, code) in library.code.iter().filter(|(module, _)| is_pure(module)) {
         // The encoding uses the client's messages, and no client.
         let is_encoding = ["engine::wire", "engine::batch"].contains(&module.as_str());
-        let is_message = |path: &str| is_encoding && path.starts_with("etcd_client") && !path.ends_with("Client");
-        let is_impure = |path: &str| IMPURE.iter().any(|impure| path.starts_with(impure)) && !is_message(path);
-        for (path, line) in paths.iter().filter(|(path, _)| is_impure(path)) {
-            impure.push(format!("src/{}:{line} uses {path}", file(module)));
+        let forbidden = IMPURE.map(|text| if is_encoding && text == "etcd_client" { "Client" } else { text });
+        for (line, number) in code.lines().zip(1..) {
+            for text in forbidden.iter().filter(|text| line.contains(**text)) {
+                impure.push(format!("src/{}:{number} uses {text}", file(module)));
+            }
         }
     }
     assert!(impure.is_empty(), "decides and does I/O:\n{}", impure.join("\n"));
