@@ -4,6 +4,9 @@
 //! The test reads the `use` lines and the paths in the code of `src/`. A module that only re-exports, such as
 //! `session.rs`, is followed to the file that defines the item. Test modules are left out.
 
+#[path = "architecture/conventions.rs"]
+mod conventions;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;

@@ -2,14 +2,12 @@
 //!
 //! Documentation tests and `tests/command/guide.rs` compile the blocks of Rust. This file checks the rest.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 use std::{env, fs};
 
-use common::{LIMIT, TestResult};
 use tokio::time::timeout;
 
 #[allow(dead_code, reason = "parsed, and not done")]
@@ -24,6 +22,8 @@ mod failure;
 #[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/options.rs"]
 mod options;
+
+type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -326,7 +326,7 @@ async fn the_dependencies_that_the_readme_shows_are_a_manifest() -> TestResult {
     fs::copy(Path::new(ROOT).join("Cargo.lock"), dir.path().join("Cargo.lock"))?;
     let mut cargo = tokio::process::Command::new(env!("CARGO"));
     cargo.args(["tree", "--offline"]).current_dir(dir.path()).kill_on_drop(true);
-    let output = timeout(LIMIT, cargo.output()).await??;
+    let output = timeout(Duration::from_secs(60), cargo.output()).await??;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
