@@ -6,6 +6,8 @@
 
 #[path = "architecture/conventions.rs"]
 mod conventions;
+#[path = "architecture/interface.rs"]
+mod interface;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
