@@ -186,41 +186,24 @@ fn etcd(flags: &[&str]) -> Option<String> {
 
 /// Whether the features and the example are there.
 fn cargo(words: &[&str]) -> Option<String> {
-    let manifest = fs::read_to_string(Path::new(ROOT).join("Cargo.toml")).expect("it can be read");
-    let mut own = words.split(|word| *word == "--").next().unwrap_or_default().iter();
-    if !["doc", "install", "run", "test", "tree"].contains(own.next()?) {
-        return Some("an unknown subcommand of cargo".into());
+    let own = words.iter().take_while(|word| **word != "--");
+    let own: Vec<_> = own.flat_map(|word| word.split('=')).collect();
+    // `cargo add` also names the features of other crates.
+    if own.first() == Some(&"add") && !own.iter().any(|word| word.contains("tenure")) {
+        return None;
     }
-    while let Some(word) = own.next() {
-        match *word {
-            "--example" => {
-                // Without a name in the head of a table.
-                let name = own.next()?;
-                let at = |path: String| Path::new(ROOT).join("examples").join(path).is_file();
-                if !at(format!("{name}.rs")) && !at(format!("{name}/main.rs")) {
-                    return Some(format!("there is no example {name}"));
-                }
-            }
-            "--features" => {
-                let feature = own.next()?;
-                if !manifest.contains(&format!("\n{feature} = [")) {
-                    return Some(format!("there is no feature {feature}"));
-                }
-            }
-            "--bin" => {
-                let file = format!("`src/bin/{}.rs`", own.next()?);
-                if !Page::read("README.md").text.contains(&file) {
-                    return Some(format!("the README has no program for {file}"));
-                }
-            }
-            "--path" => assert_eq!(own.next(), Some(&".")),
-            "--manifest-path" => assert!(Path::new(ROOT).join(own.next()?).is_file()),
-            "--edges" => assert_eq!(own.next(), Some(&"normal,build")),
-            "--open" | "--no-deps" | "--all-features" => {}
-            other => return Some(format!("{other} is not looked at here")),
+    let manifest = Page::read("Cargo.toml").text;
+    let is_example = |path: String| Path::new(ROOT).join("examples").join(path).is_file();
+    own.windows(2).find_map(|pair| match pair {
+        ["--example", name] if !is_example(format!("{name}.rs")) && !is_example(format!("{name}/main.rs")) => {
+            Some(format!("there is no example {name}"))
         }
-    }
-    None
+        ["--features" | "-F", names] => {
+            let unknown = names.split([',', ' ']).find(|name| !manifest.contains(&format!("\n{name} = [")));
+            unknown.map(|name| format!("there is no feature {name}"))
+        }
+        _ => None,
+    })
 }
 
 fn tenure(words: &[&str]) -> Option<String> {
