@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use crate::common::soon;
 use anyhow::Result;
 use guide_blocks::block;
 use tenure::testing::{Etcd, FakeEtcd};
@@ -273,8 +274,12 @@ async fn a_new_job_runs_at_once() -> Result<()> {
         stop.cancel();
         reindex()
     };
-    block!(jobs, 1);
-    Ok(())
+    let schedule = async {
+        block!(jobs, 1);
+        Ok(())
+    };
+    // Without a limit, the run at midnight would let the test pass.
+    soon("the job runs", schedule).await
 }
 
 #[tokio::test]
