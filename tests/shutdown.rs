@@ -2,10 +2,10 @@
 
 mod common;
 
-use std::io;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use common::log::Log;
 use common::{TestResult, World, equals, on_etcd, soon};
 use tenure::testing::Etcd;
 use tenure::{SessionBuilder, connect_options};
@@ -20,24 +20,10 @@ const TTL: Duration = Duration::from_secs(6);
 /// Everything that this process warns of, from whichever thread.
 static LOG: LazyLock<Log> = LazyLock::new(|| {
     let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.clone()).finish();
     subscriber.with(Targets::new().with_target("tenure", Level::WARN)).init();
     log
 });
-
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl io::Write for Log {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("nobody panics here").write(line)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// The warnings that name a key.
 fn warnings(key: &str) -> Vec<String> {
