@@ -3,12 +3,15 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod authentication;
 mod auto_traits;
+mod bad_arguments;
 mod cost;
 mod direct;
 mod etcdctl;
 mod exclusion;
 mod fencing;
+mod full_database;
 mod job_clocks;
 mod job_status;
 mod long_queues;
@@ -19,7 +22,6 @@ mod numbers;
 mod once;
 mod porting;
 mod reentrant;
-mod refusals;
 mod reported_elsewhere;
 mod revocation;
 mod rwlock;

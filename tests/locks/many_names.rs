@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::refusals::session_as;
+use super::authentication::session_as;
 use crate::common::enable_auth;
 use crate::common::{LONG, TestResult, World, disable_auth, equals, on, on_etcd, soon};
 use futures_util::future::{join_all, try_join_all};
