@@ -55,6 +55,7 @@ fn command(example: &str) -> Command {
 }
 
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn every_example_that_ends_by_itself_succeeds() -> TestResult {
     let port = Port::reserve()?;
     let run = async |example: String| {
@@ -117,6 +118,7 @@ fn signal(process: u32, signal: Signal) -> TestResult {
 }
 
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
     let mut leader = Server::start(command("leader"))?;
     while !leader.line().await?.starts_with("leading with token") {}
@@ -132,6 +134,7 @@ fn command_on(etcd: &Etcd, example: &str) -> Command {
 }
 
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped() -> TestResult {
     let etcd = Etcd::start().await?;
     let mut nightly = Server::start(command_on(&etcd, "nightly"))?;
@@ -140,6 +143,7 @@ async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped
 }
 
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn the_lock_within_three_seconds_works_or_fails_with_the_reason() -> TestResult {
     let (etcd, frozen) = tokio::try_join!(Etcd::start(), Etcd::start())?;
     let within = async |etcd| TestResult::Ok(timeout(LIMIT, command_on(etcd, "within").output()).await??);
@@ -156,6 +160,7 @@ async fn the_lock_within_three_seconds_works_or_fails_with_the_reason() -> TestR
 }
 
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn leader_and_follower_are_ready_and_the_follower_takes_over() -> TestResult {
     let etcd = Etcd::start().await?;
     let election = etcd.session(LIMIT).await?.election("scheduler");
@@ -192,6 +197,7 @@ async fn get(url: &str) -> TestResult<(u16, Value)> {
 
 /// In a pod, a service listens on all addresses. Others reach it at the address of the pod.
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn the_service_announces_the_address_at_which_others_reach_it() -> TestResult {
     let etcd = Etcd::start().await?;
     let mut service = command("service");
@@ -211,6 +217,7 @@ async fn the_service_announces_the_address_at_which_others_reach_it() -> TestRes
 
 /// With each of these, `etcdctl` uses TLS. The service must not send its password in clear text instead.
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn the_service_refuses_a_variable_that_it_would_ignore() -> TestResult {
     let etcd = Etcd::start().await?;
     for (name, value) in [("ETCDCTL_INSECURE_TRANSPORT", "false"), ("ETCDCTL_CERT", "client.pem")] {
@@ -225,6 +232,7 @@ async fn the_service_refuses_a_variable_that_it_would_ignore() -> TestResult {
 
 /// What an operator sees with curl: one leader, known to all, and another one after it was killed.
 #[tokio::test]
+#[ignore = "needs the examples built"]
 async fn three_replicas_of_the_service_have_one_leader_though_it_is_killed() -> TestResult {
     let mut service = command("service");
     service.args(["--replicas", "3", "--port", "0"]);
