@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check::{NAMESPACE, long};
 use crate::history::{COMMANDS, Event, Hold, How, Kind, Nanos, SECOND, Share, What, now};
 use crate::stage::Stage;
-use crate::tools::etcdctl;
+use crate::tools::{self, TENURE, etcdctl};
 
 /// A mutex of the workers.
 const SHARED: &str = "jobs";
@@ -98,12 +98,12 @@ impl Program {
     fn lock(self, name: &str, endpoints: &str, ttl: u64, script: &str) -> Command {
         let mut command = match self {
             Self::Etcdctl => {
-                let mut command = Command::new(etcdctl());
+                let mut command = tools::command(etcdctl());
                 command.env("ETCDCTL_API", "3").args(["lock", "--ttl", &ttl.to_string()]);
                 command
             }
             Self::Tenure => {
-                let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+                let mut command = tools::command(TENURE);
                 command.args(["lock", "--ttl", &format!("{ttl}s")]);
                 command
             }

@@ -15,6 +15,7 @@ use crate::grpc_proxy::GrpcProxy;
 use crate::history::{DIRECTOR, Event, Process, What, now};
 use crate::mesh::Mesh;
 use crate::proxy::{self, Link};
+use crate::tools::{self, TENURE};
 use crate::worker::{Config, VARIABLE, Workload};
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
@@ -302,7 +303,7 @@ fn lease_dir(dir: &Path, slot: usize) -> PathBuf {
 fn reaper(dir: &Path, endpoints: &[String]) -> Result<tokio::process::Child> {
     std::fs::create_dir(dir)?;
     let log = std::fs::File::create(dir.with_extension("log"))?;
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+    let mut command = tools::command(TENURE);
     command.args(["reap", "--follow", "--endpoints", &endpoints.join(",")]).arg(dir);
     Ok(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?)
 }

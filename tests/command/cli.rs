@@ -5,29 +5,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::common::command::{Running, program, tenure};
+use crate::common::tools::TENURE;
 use crate::common::{self, TestResult, World, equals, on_etcd, soon, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
 
 /// The shortest that a command may have.
 const TTL: &str = "--ttl=3s";
-
-pub(crate) fn program(program: &str, world: &World, args: &[&str]) -> Command {
-    let mut command = common::as_from_a_terminal(program);
-    for (variable, _) in std::env::vars_os().filter(|(variable, _)| variable.to_string_lossy().starts_with("ETCDCTL_"))
-    {
-        command.env_remove(variable);
-    }
-    command.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(","));
-    command.args(args).stdin(Stdio::null()).kill_on_drop(true);
-    command
-}
-
-pub(crate) fn tenure(world: &World, args: &[&str]) -> Command {
-    program(env!("CARGO_BIN_EXE_tenure"), world, args)
-}
 
 /// Runs it to its end.
 pub(crate) async fn output(mut command: Command) -> TestResult<Output> {
@@ -58,42 +45,6 @@ pub(crate) async fn json_of(world: &World, args: &[&str]) -> TestResult<Value> {
     let output = output(tenure(world, args)).await?;
     assert!(output.status.success(), "{output:?}");
     Ok(serde_json::from_slice(&output.stdout)?)
-}
-
-/// A process that goes on, and what it prints.
-pub(crate) struct Running {
-    pub(crate) child: Child,
-    pub(crate) lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Running {
-    pub(crate) fn start(mut command: Command) -> TestResult<Self> {
-        let mut child = command.stdout(Stdio::piped()).spawn()?;
-        let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-        Ok(Self { child, lines })
-    }
-
-    /// Reads on until a line ends with `text`.
-    pub(crate) async fn says(&mut self, text: &str) -> TestResult {
-        while !self.line().await?.ends_with(text) {}
-        Ok(())
-    }
-
-    pub(crate) async fn line(&mut self) -> TestResult<String> {
-        let line = soon("it says something", self.lines.next_line()).await?;
-        Ok(line.ok_or("it ended")?)
-    }
-
-    pub(crate) async fn signal(&self, signal: &str) -> TestResult {
-        let pid = self.child.id().ok_or("it ended")?.to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().await?.success());
-        Ok(())
-    }
-
-    pub(crate) async fn ends_with(&mut self, code: i32) -> TestResult {
-        assert_eq!(common::exit_code(soon("it ends", self.child.wait()).await?), Some(code));
-        Ok(())
-    }
 }
 
 /// A file that commands write to, and that ends them when it goes.
@@ -237,7 +188,7 @@ async fn the_first_process_of_a_namespace_can_lock() -> TestResult {
     }
     on_etcd(async |world: &World| {
         let mut command = program("unshare", world, &unshare);
-        command.args([env!("CARGO_BIN_EXE_tenure"), "lock", "jobs/a", "--", "sh", "-c", "exit 7"]);
+        command.args([TENURE, "lock", "jobs/a", "--", "sh", "-c", "exit 7"]);
         assert_eq!(soon("it ends", command.status()).await?.code(), Some(7));
         Ok(())
     })

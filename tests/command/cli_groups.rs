@@ -4,19 +4,14 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
+use crate::common::command::{program, tenure};
+use crate::common::tools::TENURE;
 use crate::common::{self, TestResult, World, on_etcd, soon, until};
 use serde_json::{Value, json};
 use tenure::etcd_client::PutOptions;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
-
-fn tenure(world: &World, args: &[&str]) -> Command {
-    let mut command = common::as_from_a_terminal(env!("CARGO_BIN_EXE_tenure"));
-    command.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).args(args);
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    command
-}
 
 async fn json_of(world: &World, args: &[&str]) -> TestResult<Value> {
     let output = soon("it ends", tenure(world, args).arg("--json").output()).await?;
@@ -64,9 +59,8 @@ async fn the_command_of_a_member_gets_each_signal_once() -> TestResult {
                       while :; do sleep 0.02; done";
         for input in ["", "echo redirected |"] {
             for typed in [true, false] {
-                let join = format!("{input} {} join workers a -- sh -c \"{script}\"", env!("CARGO_BIN_EXE_tenure"));
-                let mut typing = common::as_from_a_terminal("script");
-                typing.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).args(["-qec", &join, "/dev/null"]);
+                let join = format!("{input} {TENURE} join workers a -- sh -c \"{script}\"");
+                let mut typing = program("script", world, &["-qec", &join, "/dev/null"]);
                 // Other shells do not wait for the pipeline after Ctrl-C.
                 typing.env("SHELL", "/bin/bash");
                 let mut typing = typing.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;

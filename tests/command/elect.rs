@@ -9,8 +9,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::cli::{Running, code, tenure};
+use super::cli::code;
 use super::operations::{blocks, read};
+use crate::common::command::{Running, tenure};
 use crate::common::port::Port;
 use crate::common::web_proxy::{LISTEN, Program};
 use crate::common::{TestResult, World, equals, get, on_etcd, soon, until};

@@ -21,9 +21,8 @@ const HOSTILE: &str = "\x1b[2J\nheld\u{202e}by\u{9b}2J";
 const ESCAPED: &str = r"\u{1b}[2J\nheld\u{202e}by\u{9b}2J";
 
 fn tenure(world: &World, args: &[&str]) -> Command {
-    let mut command = common::as_from_a_terminal(env!("CARGO_BIN_EXE_tenure"));
-    command.arg("--endpoints").arg(world.etcd.endpoints().join(",")).args(args);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut command = common::command::tenure(world, args);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 

@@ -6,15 +6,17 @@ use std::process::Stdio;
 use std::sync::OnceLock;
 use std::{env, fs};
 
+use crate::common::command::Running;
 use crate::common::port::Port;
+use crate::common::tools;
 use crate::common::{LIMIT, TestResult, soon, until};
 use futures_util::{TryStreamExt as _, stream};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tenure::testing::Etcd;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::{Child, ChildStdout, Command};
+use tokio::process::Command;
 use tokio::time::timeout;
 
 /// They go on until they are stopped, or need an etcd: each has a test of its own.
@@ -48,7 +50,7 @@ fn all() -> BTreeSet<String> {
 }
 
 fn command(example: &str) -> Command {
-    let mut command = Command::new(built().join(example));
+    let mut command = tools::command(built().join(example));
     command.current_dir(ROOT).env_remove("ETCD_ENDPOINTS").stdin(Stdio::null()).stdout(Stdio::piped());
     command.kill_on_drop(true);
     command
@@ -82,34 +84,16 @@ fn the_page_of_examples_lists_every_example() -> TestResult {
     Ok(())
 }
 
-/// A program that goes on, and what it prints.
-struct Server {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Server {
-    fn start(mut command: Command) -> TestResult<Self> {
-        let mut child = command.spawn()?;
-        let stdout = child.stdout.take().expect("it was asked for");
-        Ok(Self { child, lines: BufReader::new(stdout).lines() })
+/// Asks it to end, as a supervisor does, and returns what it says to that.
+async fn stop(mut example: Running) -> TestResult<Vec<String>> {
+    signal(example.child.id().ok_or("it has ended")?, Signal::TERM)?;
+    let mut lines = Vec::new();
+    while let Some(line) = timeout(LIMIT, example.lines.next_line()).await?? {
+        lines.push(line);
     }
-
-    async fn line(&mut self) -> TestResult<String> {
-        Ok(timeout(LIMIT, self.lines.next_line()).await??.ok_or("it prints no more")?)
-    }
-
-    /// Asks it to end, as a supervisor does, and returns what it says to that.
-    async fn stop(mut self) -> TestResult<Vec<String>> {
-        signal(self.child.id().ok_or("it has ended")?, Signal::TERM)?;
-        let mut lines = Vec::new();
-        while let Some(line) = timeout(LIMIT, self.lines.next_line()).await?? {
-            lines.push(line);
-        }
-        let status = timeout(LIMIT, self.child.wait()).await??;
-        assert!(status.success(), "{status}: {lines:?}");
-        Ok(lines)
-    }
+    let status = timeout(LIMIT, example.child.wait()).await??;
+    assert!(status.success(), "{status}: {lines:?}");
+    Ok(lines)
 }
 
 fn signal(process: u32, signal: Signal) -> TestResult {
@@ -120,9 +104,9 @@ fn signal(process: u32, signal: Signal) -> TestResult {
 #[tokio::test]
 #[ignore = "needs the examples built"]
 async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
-    let mut leader = Server::start(command("leader"))?;
+    let mut leader = Running::start(command("leader"))?;
     while !leader.line().await?.starts_with("leading with token") {}
-    let last = leader.stop().await?;
+    let last = stop(leader).await?;
     assert!(last.iter().any(|line| line == "no longer leading"), "{last:?}");
     Ok(())
 }
@@ -137,9 +121,9 @@ fn command_on(etcd: &Etcd, example: &str) -> Command {
 #[ignore = "needs the examples built"]
 async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped() -> TestResult {
     let etcd = Etcd::start().await?;
-    let mut nightly = Server::start(command_on(&etcd, "nightly"))?;
+    let mut nightly = Running::start(command_on(&etcd, "nightly"))?;
     while !nightly.line().await?.starts_with("sending the report") {}
-    nightly.stop().await.map(drop)
+    stop(nightly).await.map(drop)
 }
 
 #[tokio::test]
@@ -168,14 +152,14 @@ async fn leader_and_follower_are_ready_and_the_follower_takes_over() -> TestResu
     for index in 0..2 {
         let mut ready = command_on(&etcd, "ready");
         ready.arg("127.0.0.1:0");
-        replicas.push(Server::start(ready)?);
+        replicas.push(Running::start(ready)?);
         until("it is a candidate", async || election.candidates().await.is_ok_and(|all| all.len() > index)).await;
         let answer = crate::common::get(str::from_utf8(election.candidates().await?[index].value())?, "/ready").await?;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
     for mut replica in replicas {
         while !replica.line().await?.starts_with("leading with token") {}
-        replica.stop().await?;
+        stop(replica).await?;
     }
     Ok(())
 }
@@ -203,7 +187,7 @@ async fn the_service_announces_the_address_at_which_others_reach_it() -> TestRes
     let mut service = command("service");
     service.args(["--listen", "127.0.0.1:0", "--advertise", "10.0.0.7:8080"]);
     service.env("ETCDCTL_ENDPOINTS", etcd.endpoints().join(","));
-    let mut service = Server::start(service)?;
+    let mut service = Running::start(service)?;
     let url = loop {
         if let Some(url) = service.line().await?.strip_prefix("listening on ") {
             break format!("{url}/leader");
@@ -211,7 +195,7 @@ async fn the_service_announces_the_address_at_which_others_reach_it() -> TestRes
     };
     let announced = async || get(&url).await.is_ok_and(|(_, body)| body["leader"] == "10.0.0.7:8080");
     until("it leads", announced).await;
-    service.stop().await?;
+    stop(service).await?;
     Ok(())
 }
 
@@ -236,7 +220,7 @@ async fn the_service_refuses_a_variable_that_it_would_ignore() -> TestResult {
 async fn three_replicas_of_the_service_have_one_leader_though_it_is_killed() -> TestResult {
     let mut service = command("service");
     service.args(["--replicas", "3", "--port", "0"]);
-    let mut service = Server::start(service)?;
+    let mut service = Running::start(service)?;
     // A replica to a line: `replica N (process PID): curl URL/ready URL/leader`
     let mut replicas = Vec::new();
     for _ in 0..3 {
@@ -273,7 +257,7 @@ async fn three_replicas_of_the_service_have_one_leader_though_it_is_killed() -> 
     signal(process, Signal::KILL)?;
     until("another one leads", async || agreed(&replicas).await.is_some_and(|leader| leader != first)).await;
 
-    let last = service.stop().await?;
+    let last = stop(service).await?;
     assert_eq!(last.iter().filter(|line| line.ends_with("has left")).count(), 2, "{last:?}");
     Ok(())
 }

@@ -2,7 +2,8 @@
 
 use std::process::Stdio;
 
-use super::cli::{Running, code, refusal, tenure};
+use super::cli::{code, refusal};
+use crate::common::command::{Running, tenure};
 use crate::common::{TestResult, World, equals, get, on_etcd, soon, until};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 

@@ -3,9 +3,10 @@
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
-use super::cli::{Running, code, json_of, output, tenure};
+use super::cli::{code, json_of, output};
 use super::fleet::{first_note, forget_all};
 use super::shown::{is_served, rows, serve};
+use crate::common::command::{Running, tenure};
 use crate::common::{TestResult, World, equals, get, on_etcd, until};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Response};
 use tokio::net::TcpListener;
-use tokio::process::Command;
 
 use crate::cli::output;
 use crate::common::TestResult;
+use crate::common::tools::{self, TENURE};
 
 /// A gRPC message with a header, and with 120 as both the id and the TTL of the lease: kine ignores the id that is asked for.
 const GRANTED: &[u8] = &[0, 0, 0, 0, 6, 0x0a, 0, 0x10, 120, 0x18, 120];
@@ -57,7 +57,7 @@ async fn on_kine_it_ends_at_once_and_says_why() -> TestResult {
     let endpoint = listener.local_addr()?.to_string();
     tokio::spawn(serve(listener));
     for args in ["lock a", "elect a b", "once a b -- true", "join a b", "members a", "revoke a", "observe a"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+        let mut command = tools::command(TENURE);
         command.env_clear().env("ETCDCTL_ENDPOINTS", &endpoint).args(args.split(' ')).kill_on_drop(true);
         let ended = output(command).await?;
         let said = String::from_utf8(ended.stderr)?;

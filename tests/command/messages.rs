@@ -3,7 +3,8 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use crate::cli::{output, tenure};
+use crate::cli::output;
+use crate::common::command::tenure;
 use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::port::Port;

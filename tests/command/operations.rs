@@ -5,14 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use crate::common::port::Port;
+use crate::common::tools::{self, TENURE};
 use crate::common::{LONG, TestResult, disable_auth, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use yaml_rust2::{Yaml, YamlLoader};
-
-const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
 pub(crate) fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
@@ -237,7 +236,7 @@ async fn systemd_knows_the_exit_code_after_sigterm() -> TestResult {
         let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         let words: Vec<_> = setting("ExecStart").ok_or("it starts something")?.split(' ').collect();
         let [_, words @ .., _] = &*words else { panic!("{words:?}") };
-        let mut command = Command::new(TENURE);
+        let mut command = tools::command(TENURE);
         command.args(words).args(["sleep", "600"]).env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(","));
         let running = command.stdin(Stdio::null()).kill_on_drop(true).spawn()?;
         until("it holds", async || !world.keys("jobs/reindex/").await.is_empty()).await;
@@ -260,7 +259,7 @@ async fn what_the_manifests_run_works_with_the_roles_of_the_page() -> TestResult
     on_etcd(async |world| {
         let endpoints = world.etcd.endpoints().join(",");
         for command in blocks(&read("docs/kubernetes.md"), "sh").iter().flat_map(|block| block.lines()) {
-            let mut shell = Command::new("sh");
+            let mut shell = tools::command("sh");
             shell.args(["-c", command]).env("ETCDCTL_ENDPOINTS", &endpoints).env("ETCDCTL_API", "3").kill_on_drop(true);
             let output = soon(command, shell.output()).await?;
             assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
@@ -284,7 +283,7 @@ async fn what_the_manifests_run_works_with_the_roles_of_the_page() -> TestResult
                 Some((_, "4040" | "9460")) => format!("127.0.0.1:{port}"),
                 _ => word.replace("$(POD_IP)", "10.0.0.7"),
             };
-            let mut command = Command::new(TENURE);
+            let mut command = tools::command(TENURE);
             command.args(container.words.iter().map(local)).env("PATH", &path).env("ETCDCTL_ENDPOINTS", &endpoints);
             for login in ["ETCDCTL_USER", "ETCDCTL_PASSWORD"] {
                 command.env(login, &container.variables[login]);
@@ -324,7 +323,7 @@ async fn every_command_of_the_troubleshooting_page_works() -> TestResult {
         let path = format!("{}:{}", programs.display(), std::env::var("PATH")?);
         let mut ran = 0;
         for command in blocks(&read("docs/troubleshooting.md"), "sh").iter().flat_map(|block| block.lines()) {
-            let mut shell = Command::new("sh");
+            let mut shell = tools::command("sh");
             shell.args(["-c", command]).env("PATH", &path).env("TOKEN", held.token().to_string());
             shell.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).env("ETCDCTL_API", "3").kill_on_drop(true);
             let output = soon(command, shell.output()).await?;

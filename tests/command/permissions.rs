@@ -4,13 +4,14 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, io};
 
+use crate::common::command::{program, tenure};
+use crate::common::tools::TENURE;
 use crate::common::{self, LONG, TestResult, World, on, soon, until};
 use futures_util::future::join_all;
 use tenure::etcd_client::{Client, Permission, PermissionType, RoleRevokePermissionOptions};
 use tenure::testing::Etcd;
 use tenure::{Error, Observation, Session, SessionBuilder, Viewer};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::Command;
 use tokio::runtime::Handle;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
@@ -263,13 +264,6 @@ async fn a_session_survives_that_its_role_is_revoked_and_restored() -> TestResul
     .await
 }
 
-fn tenure(world: &World, args: &[&str]) -> Command {
-    let mut command = common::as_from_a_terminal(env!("CARGO_BIN_EXE_tenure"));
-    command.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).args(args).kill_on_drop(true);
-    command.env_remove("ETCDCTL_USER").env_remove("ETCDCTL_PASSWORD").stdin(Stdio::null());
-    command
-}
-
 #[tokio::test]
 async fn the_command_takes_a_password_from_file_environment_and_flag() -> TestResult {
     with_role(async |world, _| {
@@ -324,12 +318,11 @@ async fn commands_log_in_and_read_with_one_of_three_members_frozen() -> TestResu
 #[tokio::test]
 async fn the_command_asks_for_a_password_at_a_terminal() -> TestResult {
     with_role(async |world, _| {
-        let lock = format!("{} --user=user lock name -- echo held", env!("CARGO_BIN_EXE_tenure"));
+        let lock = format!("{TENURE} --user=user lock name -- echo held");
         let asking = format!("trap : INT; before=$(stty -g); {lock}; [ $before = $(stty -g) ] && echo as before");
         for (typed, answered) in [("secret\n", true), ("\x03", false)] {
-            let mut command = common::as_from_a_terminal("script");
-            command.args(["-qec", &asking, "/dev/null"]).env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(","));
-            command.env_remove("ETCDCTL_PASSWORD").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+            let mut command = program("script", world, &["-qec", &asking, "/dev/null"]);
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
             let mut child = command.spawn()?;
             let mut keys = child.stdin.take().expect("it is piped");
             let mut output = child.stdout.take().expect("it is piped");

@@ -9,12 +9,12 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{ChildStderr, ChildStdin, Command};
 
-use crate::cli::{Running, code, program, tenure};
+use crate::cli::code;
+use crate::common::command::{Running, program, tenure};
 use crate::common::proxy::Mode;
+use crate::common::tools::TENURE;
 use crate::common::{TestResult, World, get, on_etcd, soon, until};
 use crate::fleet::forget_all;
-
-const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
 /// Many processes start at once.
 const PATIENT: &str = "--dial-timeout=60s --command-timeout=60s";

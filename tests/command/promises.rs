@@ -11,7 +11,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use crate::cli::{Running, code, output, refusal, tenure};
+use crate::cli::{code, output, refusal};
+use crate::common::command::{Running, tenure};
 use crate::common::proxy::Mode;
 use crate::common::{self, TestResult, World, equals, get, on_etcd, soon, until};
 use crate::fleet::{first_note, forget_all};

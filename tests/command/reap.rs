@@ -18,8 +18,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 use tokio::runtime::Builder;
 
-use crate::cli::{Running, code, output, program, tenure};
+use crate::cli::{code, output};
+use crate::common::command::{Running, program, tenure};
 use crate::common::log::Log;
+use crate::common::tools::TENURE;
 use crate::common::{LONG, TestResult, World, equals, holds, on_both, on_etcd, soon, until};
 use crate::permissions::with_role;
 
@@ -501,7 +503,7 @@ async fn a_container_has_its_own_process_ids_and_paths() -> TestResult {
         }
         let command = Holder::command(container(text(&env::current_exe()?)), inside.path(), "pod");
         let mut holder = Holder::of(command).await?;
-        let mut sidecar = container(env!("CARGO_BIN_EXE_tenure"));
+        let mut sidecar = container(TENURE);
         sidecar.args(["reap", "--follow", "--command-timeout=60s", text(inside.path())]);
         let mut sidecar = Running::start(sidecar)?;
         assert_eq!(reap(world, outside.path(), &[]).await?, "");
@@ -720,11 +722,10 @@ async fn a_restart_on_a_full_disk_reaps_and_warns() -> TestResult {
         let dir = tempdir()?;
         let on_small_disk = |script: &str| {
             let script = format!("mount -t tmpfs -o size=64k none $1 && cd $1 || exit; {script}");
-            let tenure = env!("CARGO_BIN_EXE_tenure");
             output(program(
                 "unshare",
                 world,
-                &["--map-root-user", "--mount", "sh", "-c", &script, tenure, text(dir.path())],
+                &["--map-root-user", "--mount", "sh", "-c", &script, TENURE, text(dir.path())],
             ))
         };
         if !on_small_disk("true").await?.status.success() {

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::common::tools::{self, TENURE};
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
@@ -17,8 +18,6 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-
-const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
 /// `tenure serve` on a free port.
 struct Server {
@@ -32,7 +31,7 @@ impl Server {
     }
 
     async fn below(world: &World, prefix: &str) -> TestResult<Self> {
-        let mut command = Command::new(TENURE);
+        let mut command = tools::command(TENURE);
         command.args(["--endpoints", &world.etcd.endpoints().join(","), "serve", "--listen", "127.0.0.1:0", prefix]);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines();
@@ -406,7 +405,7 @@ async fn a_group_has_a_page_with_its_members_and_partitions() -> TestResult {
         // The same as the command prints.
         let group: Value = serde_json::from_str(&server.get("/api/groups/indexer").await?.body)?;
         for part in ["members", "partitions"] {
-            let mut command = Command::new(TENURE);
+            let mut command = tools::command(TENURE);
             command.args(["--json", "--endpoints", &world.etcd.endpoints().join(","), part, "indexer"]);
             let printed = soon("it ends", command.stdin(Stdio::null()).output()).await?;
             assert_eq!(group[part], serde_json::from_slice::<Value>(&printed.stdout)?, "{part}");
@@ -611,7 +610,7 @@ async fn names_with_odd_slashes_are_found_everywhere() -> TestResult {
         let names = ["/a/", "a//b"];
         let held = session.lock_all(names).await?;
         let run = async |args: &[&str]| -> TestResult<Vec<Value>> {
-            let mut command = Command::new(TENURE);
+            let mut command = tools::command(TENURE);
             command.args(["--json", "--endpoints", &world.etcd.endpoints().join(",")]).args(args);
             let output = soon("it ends", command.stdin(Stdio::null()).output()).await?;
             let found: Value = serde_json::from_slice(&output.stdout)?;
@@ -642,7 +641,7 @@ async fn names_with_odd_slashes_are_found_everywhere() -> TestResult {
 async fn listening_for_other_machines_warns_that_there_is_no_authentication() -> TestResult {
     on_etcd(async |world| {
         for (address, warns) in [("0.0.0.0:0", true), ("127.0.0.1:0", false)] {
-            let mut command = Command::new(TENURE);
+            let mut command = tools::command(TENURE);
             command.args(["--endpoints", &world.etcd.endpoints().join(","), "serve", "--listen", address]);
             command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
             let mut child = command.spawn()?;

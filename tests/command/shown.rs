@@ -2,7 +2,8 @@
 
 use std::process::Stdio;
 
-use super::cli::{Running, code, json_of, output, program, refusal, tenure};
+use super::cli::{code, json_of, output, refusal};
+use crate::common::command::{Running, program, tenure};
 use crate::common::{LONG, TestResult, World, equals, get, on_etcd, soon, tools, until};
 use serde_json::{Value, json};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};

@@ -4,12 +4,11 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::cli::{Running, program};
+use crate::common::command::{Running, program};
+use crate::common::tools::TENURE;
 use crate::common::{TestResult, World, equals, on_etcd, soon, until};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{ChildStdin, Command};
-
-const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
 /// In a command of `tenure`: fails once `tenure` is in the foreground.
 const IN_BACKGROUND: &str = "read -r _ _ _ _ group _ _ owner _ </proc/$PPID/stat; [ $group != $owner ]";

@@ -7,6 +7,7 @@ use std::num::NonZeroU16;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use crate::common::tools::TENURE;
 use crate::common::{self, LIMIT, LONG, TestResult, World, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -17,16 +18,9 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinSet;
 use vt100::{Cell, Color, Parser, Screen};
 
-const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
-
 fn program(program: &str, world: &World, args: &[&str]) -> Command {
-    let mut command = common::as_from_a_terminal(program);
-    for (variable, _) in std::env::vars_os().filter(|(variable, _)| variable.to_string_lossy().starts_with("ETCDCTL_"))
-    {
-        command.env_remove(variable);
-    }
-    command.env("ETCDCTL_ENDPOINTS", world.etcd.endpoints().join(",")).env_remove("NO_COLOR").env("TERM", "xterm");
-    command.args(args).stdin(Stdio::null()).kill_on_drop(true);
+    let mut command = common::command::program(program, world, args);
+    command.env_remove("NO_COLOR").env("TERM", "xterm");
     command
 }
 

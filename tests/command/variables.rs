@@ -1,6 +1,8 @@
 //! The variables of `etcdctl` that have no flag here: each is honoured, or named in a message.
 
-use crate::cli::{output, tenure};
+use crate::cli::output;
+use crate::common::command::tenure;
+use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -35,7 +37,7 @@ async fn a_variable_that_asks_for_tls_gets_tls() -> TestResult {
         // A session and a viewer.
         for args in [&["lock", "name"][..], &["ls"]] {
             let server = TcpListener::bind("127.0.0.1:0").await?;
-            let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+            let mut command = tools::command(TENURE);
             command.env_clear().env("ETCDCTL_ENDPOINTS", format!("{scheme}{}", server.local_addr()?));
             command.envs(variables.iter().copied()).args(args).args(["--user=name:secret", "--dial-timeout=60s"]);
             let _running = command.kill_on_drop(true).spawn()?;
@@ -49,7 +51,7 @@ async fn a_variable_that_asks_for_tls_gets_tls() -> TestResult {
 /// The default address may be another etcd, where the lock excludes nobody.
 #[tokio::test]
 async fn with_discovery_alone_it_does_not_take_the_default_address() -> TestResult {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+    let mut command = tools::command(TENURE);
     command.env_clear().env("ETCDCTL_DISCOVERY_SRV", "etcd.invalid").env("ETCDCTL_ENDPOINTS", "");
     // If the variable is overlooked, the missing file ends the command before it connects.
     command.args(["lock", "--cacert=/no/such/file", "name", "--", "true"]);

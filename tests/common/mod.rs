@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each file uses a part of it")]
 
 pub(crate) mod backend;
+pub(crate) mod command;
 pub(crate) mod etcdctl;
 pub(crate) mod grpc_proxy;
 pub(crate) mod log;
@@ -34,7 +35,6 @@ use tenure::testing::{Error, Etcd, FakeEtcd};
 use tenure::{Guard, Session, SessionBuilder, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -482,16 +482,6 @@ impl<F: Future> ByHand<F> {
         // Longer than a reply takes. Should one take longer, the future is dropped earlier than it could be.
         tokio::time::timeout(Duration::from_millis(150), self.woken.0.notified()).await.is_ok()
     }
-}
-
-/// A program that ends by Ctrl-C, though whoever runs the tests has that ignored, as shells have it in the background.
-pub(crate) fn as_from_a_terminal(program: &str) -> Command {
-    if !cfg!(target_os = "linux") {
-        return Command::new(program);
-    }
-    let mut command = Command::new("env");
-    command.args(["--default-signal=INT,QUIT,TERM,HUP", program]);
-    command
 }
 
 /// Whether the process with this id exists. One that has ended exists until its parent has waited for it.

@@ -6,7 +6,6 @@ use std::process::Stdio;
 
 use tenure::Loss;
 use tenure::testing::Etcd;
-use tokio::process::Command;
 
 use super::{TestResult, tools};
 
@@ -96,7 +95,7 @@ fn text(path: &Path) -> &str {
 }
 
 async fn run(tool: &str, args: &[&str]) -> TestResult {
-    let mut command = Command::new(tool);
+    let mut command = tools::command(tool);
     let output = command.args(args).env("ETCDCTL_API", "3").stdin(Stdio::null()).kill_on_drop(true).output().await?;
     if output.status.success() {
         return Ok(());

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use super::secure::{Authority, Secure};
+use crate::common::command::Running;
 use crate::common::log::Log;
+use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, get, soon, until};
 use tenure::etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
 use tenure::{Guard, SessionBuilder};
-use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
 
 /// The server trusts clients of this authority, and then of the other one.
 const TRUST: [&[&str]; 2] =
@@ -25,13 +25,12 @@ fn options(dir: &Path) -> io::Result<ConnectOptions> {
 }
 
 /// A command that prints lines, with the certificates of `etcd`.
-fn command(etcd: &Secure, args: &[&str]) -> TestResult<(Child, Lines<BufReader<ChildStdout>>)> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+fn command(etcd: &Secure, args: &[&str]) -> TestResult<Running> {
+    let mut command = tools::command(TENURE);
     command.current_dir(etcd.dir.path()).args(["--endpoints", &format!("https://{}", etcd.address)]);
     command.args(["--cacert=ca.pem", "--cert=client.pem", "--key=client.key"]).args(args);
-    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let lines = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines();
-    Ok((child, lines))
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    Running::start(command)
 }
 
 /// Waits until the lease of `guard` is renewed after `since`, when it was to last for `remaining`.
@@ -51,10 +50,10 @@ async fn a_replaced_certificate_is_used_for_the_next_connection() -> TestResult 
     let session = connect(dir.clone()).open().await?;
     let isolated = connect(dir.clone()).isolated_thread().open().await?;
     let (guard, kept) = (session.mutex("a").lock().await?, isolated.mutex("b").lock().await?);
-    let (_observer, mut seen) = command(&etcd, &["observe", "leader"])?;
-    assert_eq!(soon("a line", seen.next_line()).await?.as_deref(), Some("vacant leader"));
-    let (_server, mut lines) = command(&etcd, &["serve", "--listen", "127.0.0.1:0"])?;
-    let page = soon("the address", lines.next_line()).await?.ok_or("it has ended")?;
+    let mut observer = command(&etcd, &["observe", "leader"])?;
+    assert_eq!(observer.line().await?, "vacant leader");
+    let mut server = command(&etcd, &["serve", "--listen", "127.0.0.1:0"])?;
+    let page = server.line().await?;
 
     let mut since = (Instant::now(), Duration::ZERO, Duration::ZERO);
     etcd.restart(TRUST[1], || {
@@ -66,7 +65,7 @@ async fn a_replaced_certificate_is_used_for_the_next_connection() -> TestResult 
     is_renewed(&guard, since.0, since.1).await;
     is_renewed(&kept, since.0, since.2).await;
     let term = soon("a term", session.election("leader").campaign("here")).await?;
-    let line = soon("a line", seen.next_line()).await?.ok_or("it has ended")?;
+    let line = observer.line().await?;
     assert!(line.ends_with(": here"), "{line}");
     let address = page.trim_start_matches("http://").trim_end_matches('/').to_owned();
     until("the page shows the leader", async || {

@@ -2,12 +2,13 @@
 
 use std::process::Output;
 
+use crate::common::tools::{self, TENURE};
 use crate::common::{self, LONG, TestResult, World, on_etcd, soon};
 use tenure::{Error, SessionBuilder};
 
 /// Takes a lock as whoever has this password.
 async fn lock(world: &World, password: &str) -> TestResult<Output> {
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+    let mut command = tools::command(TENURE);
     command.args(["--endpoints", &world.etcd.endpoints().join(","), "--user", "root", "--password", password]);
     Ok(soon("it ends", command.args(["lock", "by-command", "--", "true"]).output()).await?)
 }

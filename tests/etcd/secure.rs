@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use crate::common::port::Port;
+use crate::common::tools::TENURE;
 use crate::common::{LIMIT, TestResult, get, soon, tools};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -118,7 +119,7 @@ impl Secure {
         let tls = TlsOptions::new().identity(Identity::from_pem(self.read(cert)?, self.read(key)?));
         let error = Session::connect_with(&endpoint, tenure::connect_options().with_tls(tls)).await.unwrap_err();
         assert!(matches!(error, Error::InvalidOption { option: "options", .. }), "{error:?}");
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+        let mut command = tools::command(TENURE);
         command.current_dir(self.dir.path()).args(["ls", "--endpoints", &endpoint, "--cacert", "ca.pem"]);
         let output = soon("it ends", command.args(["--cert", cert, "--key", key]).output()).await?;
         Ok([error.to_string(), String::from_utf8(output.stderr)?])
@@ -128,7 +129,7 @@ impl Secure {
     async fn connect(&self, scheme: &str, ca: &str, client: Option<&str>) -> TestResult<Result<(), [String; 2]>> {
         let endpoint = format!("{scheme}{}", self.address);
         let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(self.read(ca)?));
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+        let mut command = tools::command(TENURE);
         command.current_dir(self.dir.path()).args(["ls", "--endpoints", &endpoint, "--cacert", ca]);
         if let Some(client) = client {
             let (cert, key) = (format!("{client}.pem"), format!("{client}.key"));

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Stdio;
 
 use super::secure::Secure;
+use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tenure::Session;
@@ -12,7 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
 fn tenure(endpoints: &str, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+    let mut command = tools::command(TENURE);
     command.env_clear().env("ETCDCTL_ENDPOINTS", endpoints).args(args);
     command.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     command
@@ -106,8 +107,8 @@ async fn certificates_and_keys_can_come_from_pipes() -> TestResult {
         r#"cat client.pem client.key | "$0" ls --cacert ca.pem --cert /dev/stdin --key /dev/stdin"#,
         r#"mkfifo fifo; cat client.key >fifo & exec "$0" ls --cacert ca.pem --cert client.pem --key fifo"#,
     ] {
-        let mut shell = Command::new("bash");
-        shell.args(["-c", script, env!("CARGO_BIN_EXE_tenure")]).current_dir(etcd.dir.path()).kill_on_drop(true);
+        let mut shell = tools::command("bash");
+        shell.args(["-c", script, TENURE]).current_dir(etcd.dir.path()).kill_on_drop(true);
         shell.env("ETCDCTL_ENDPOINTS", format!("https://{}", etcd.address));
         let (code, said) = outcome(&mut shell).await?;
         assert_eq!(code, Some(0), "{script}: {said}");

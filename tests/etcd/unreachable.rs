@@ -2,10 +2,10 @@
 
 use std::error::Error as _;
 use std::net::Ipv4Addr;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::common::port::Port;
+use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
 use tenure::{Error, Session, SessionBuilder, etcd_client};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -36,9 +36,9 @@ async fn nobody_there_is_an_error_within_two_seconds() -> TestResult {
 async fn said_by_command(endpoints: &str) -> TestResult<[String; 2]> {
     let mut said = [String::new(), String::new()];
     for (args, said) in [&["ls"][..], &["lock", "--try", "name"]].into_iter().zip(&mut said) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
-        command.arg("--endpoints").arg(endpoints).args(args).env_remove("ETCDCTL_ENDPOINTS");
-        let output = tokio::task::spawn_blocking(move || command.output()).await??;
+        let mut command = tools::command(TENURE);
+        command.arg("--endpoints").arg(endpoints).args(args);
+        let output = command.output().await?;
         assert_eq!(output.status.code(), Some(69), "{output:?}");
         *said = String::from_utf8(output.stderr)?;
     }

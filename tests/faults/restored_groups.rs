@@ -6,15 +6,15 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use crate::common::command::Running;
 use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, assert_wiped, wipe};
+use crate::common::tools::{self, TENURE};
 use crate::common::{ByHand, LONG, Progress, TestResult, World, equals, on_etcd, short, soon, until};
 use serde_json::Value;
 use tenure::etcd_client::{GetOptions, KeyValue, WatchOptions};
 use tenure::{Error, FencingToken, Leadership, Loss, MemberInfo, Observation, Observations, Role, Session, Viewer};
-use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
@@ -400,20 +400,19 @@ async fn a_role_knows_a_leader_with_the_token_of_its_own_last_term() -> TestResu
 }
 
 /// What a command prints, a document a line.
-struct Documents(tokio::process::Child, tokio::io::Lines<BufReader<tokio::process::ChildStdout>>);
+struct Documents(Running);
 
 impl Documents {
     fn of(endpoint: &str, args: &[&str]) -> TestResult<Self> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+        let mut command = tools::command(TENURE);
         command.args(["--endpoints", endpoint, "--json"]).args(args);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let lines = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines();
-        Ok(Self(child, lines))
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        Ok(Self(Running::start(command)?))
     }
 
     /// Waits for such a document.
     async fn until(&mut self, what: &str, is_it: impl Fn(&Value) -> bool) -> TestResult {
-        while !is_it(&serde_json::from_str(&soon(what, self.1.next_line()).await?.ok_or("it ended")?)?) {}
+        while !is_it(&serde_json::from_str(&soon(what, self.0.lines.next_line()).await?.ok_or("it ended")?)?) {}
         Ok(())
     }
 }
@@ -442,7 +441,7 @@ async fn top_shows_what_there_is() -> TestResult {
             let new = soon("the lock", other.mutex("new").lock()).await?;
             top.until("the new name alone", |document| shows(document, "new")).await?;
             new.unlock().await?;
-            top.0.kill().await?;
+            top.0.child.kill().await?;
             Ok(())
         })
         .await?;
@@ -465,9 +464,8 @@ async fn members_are_followed_over_it() -> TestResult {
             members.until("the member under its new lease", is_back).await?;
             member.leave().await?;
             members.until("nobody", |list| list.as_array().is_some_and(Vec::is_empty)).await?;
-            let pid = members.0.id().ok_or("it ended")?.to_string();
-            assert!(Command::new("kill").args(["-TERM", &pid]).status().await?.success());
-            soon("it ends", members.0.wait()).await?;
+            members.0.signal("-TERM").await?;
+            soon("it ends", members.0.child.wait()).await?;
             Ok(())
         })
         .await?;

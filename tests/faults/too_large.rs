@@ -1,5 +1,6 @@
 //! What is too large for etcd is refused at once, and whatever etcd has stored can be read.
 
+use crate::common::tools::{self, TENURE};
 use crate::common::{self, LONG, TestResult, World, on_etcd, soon, until};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tenure::{Error, Observation};
@@ -72,7 +73,7 @@ async fn large_proposals_are_listed_observed_and_waited_behind() -> TestResult {
         let first = soon("an observation", seen.next()).await.expect("it goes on")?;
         assert!(matches!(first, Observation::Leader(leader) if leader.value() == value(0)));
         for args in [["ls", "--json"], ["show", "office"]] {
-            let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+            let mut command = tools::command(TENURE);
             command.arg("--endpoints").arg(world.etcd.endpoints().join(",")).args(args);
             let output = soon("it ends", command.output()).await?;
             assert!(output.status.success() && output.stdout.len() > MB, "{args:?}: {}", output.stdout.len());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::common::tools::{self, TENURE};
 use tenure::testing::Etcd;
 use tenure::{Direct, Error, Guard, Session, SessionBuilder};
 use tokio::task::JoinSet;
@@ -69,7 +70,7 @@ async fn the_command_hands_over_while_etcd_is_silent() {
     let etcd = Etcd::start().await.unwrap();
     let second = session(&etcd).await;
     for _ in 0..20 {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_tenure"));
+        let mut command = tools::command(TENURE);
         command.args(["lock", "--direct=127.0.0.1:0", "--endpoints", &etcd.endpoints()[0], "jobs/reindex"]);
         command.args(["--", "sh", "-c", "echo $TENURE_KEY; cat"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut first = command.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();

@@ -58,7 +58,7 @@ async fn a_name_with_slashes_anywhere_is_the_same_lock_to_etcdctl() -> TestResul
         for (guard, mut theirs) in guards {
             guard.unlock().await?;
             assert_eq!(theirs.line().await?, "inside");
-            assert!(soon("etcdctl ends", theirs.child.wait()).await?.success());
+            assert!(soon("etcdctl ends", theirs.running.child.wait()).await?.success());
         }
         Ok(())
     })
@@ -77,7 +77,7 @@ async fn a_command_under_etcdctl_lock_excludes_a_mutex() -> TestResult {
         guard.unlock().await?;
         assert_eq!(theirs.line().await?, "inside");
         soon("it is our turn", ticket.granted()).await?.unlock().await?;
-        assert!(soon("etcdctl ends", theirs.child.wait()).await?.success());
+        assert!(soon("etcdctl ends", theirs.running.child.wait()).await?.success());
         Ok(())
     })
     .await
@@ -139,7 +139,7 @@ async fn ours_between<G>(
 async fn held_after(mut theirs: Etcdctl, ours: &[String]) -> TestResult {
     let oldest = theirs.line().await?;
     assert!(!ours.contains(&oldest), "theirs held beside ours");
-    assert!(soon("etcdctl ends", theirs.child.wait()).await?.success());
+    assert!(soon("etcdctl ends", theirs.running.child.wait()).await?.success());
     Ok(())
 }
 

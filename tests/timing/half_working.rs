@@ -169,7 +169,7 @@ async fn run(session: Session, name: String, holding: watch::Sender<bool>, relea
 }
 
 async fn etcdctl(endpoints: Vec<String>, name: String, holding: watch::Sender<bool>, release: CancellationToken) {
-    let mut command = tokio::process::Command::new(tools::etcdctl());
+    let mut command = tools::command(tools::etcdctl());
     command.args(["--endpoints", &endpoints.join(","), "lock", "--ttl=10", &name]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().expect("etcdctl");
     let mut stdout = child.stdout.take().expect("it is piped");
