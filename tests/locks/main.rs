@@ -13,6 +13,7 @@ mod exclusion;
 mod fencing;
 mod full_database;
 mod job_clocks;
+mod job_faults;
 mod job_status;
 mod long_queues;
 mod many_names;

@@ -255,3 +255,14 @@ async fn a_run_is_recorded_though_a_proxy_says_that_the_lease_of_its_record_is_g
     assert!(once.claim("today").await?.is_none());
     Ok(())
 }
+
+/// The TTL of a lease is in whole seconds.
+#[tokio::test(start_paused = true)]
+async fn a_record_is_kept_for_its_last_fraction_of_a_second() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let once = etcd.session(Duration::from_secs(60)).await?.once("job").keep(Duration::from_millis(10_900));
+    assert_eq!(once.run("slot", async || ()).await?, Some(()));
+    tokio::time::sleep(Duration::from_millis(10_800)).await;
+    assert_eq!(once.run("slot", async || ()).await?, None);
+    Ok(())
+}
