@@ -4,6 +4,7 @@
 mod common;
 
 mod election;
+mod ended_terms;
 mod group;
 mod leading;
 mod partitions;
