@@ -10,6 +10,7 @@ use std::{env, fs, io, process, thread};
 
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
+use rustix::process::{Pid, getsid};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tenure::etcd_client::Permission;
@@ -247,7 +248,7 @@ async fn a_process_that_lives_keeps_its_lease() -> TestResult {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_forked_child_keeps_the_lease_and_another_program_does_not() -> TestResult {
-    use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+    use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
     on_etcd(async |world| {
         let dir = tempdir()?;
@@ -276,22 +277,24 @@ async fn a_forked_child_keeps_the_lease_and_another_program_does_not() -> TestRe
     .await
 }
 
+/// Returns the kill helper of a `tenure`.
+pub(crate) fn helper_of(parent: u32) -> Option<Pid> {
+    let processes = entries(Path::new("/proc")).into_iter();
+    let read = |process: &Path, file| fs::read_to_string(process.join(file)).unwrap_or_default();
+    let mut children = processes.filter(|process| read(process, "status").contains(&format!("PPid:\t{parent}\n")));
+    let helper = children.find(|child| read(child, "cmdline").contains("__guard-group"))?;
+    // It is ready when it has a session of its own.
+    Pid::from_raw(helper.file_name()?.to_str()?.parse().ok()?).filter(|&helper| getsid(Some(helper)) == Ok(helper))
+}
+
 /// The kernel kills the command with `tenure`, but not what the command has started.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_lease_of_a_killed_tenure_lasts_until_the_processes_of_its_command_have_ended() -> TestResult {
-    use rustix::process::{Pid, Signal, getsid, kill_process};
+    use rustix::process::{Signal, kill_process};
 
     const CLOSE: &str = r#"for n in $(seq 3 99); do eval "exec $n>&-"; done;"#;
     let pid = |text: &str| text.parse().ok().and_then(Pid::from_raw);
-    let helper_of = |parent: u32| {
-        let processes = entries(Path::new("/proc")).into_iter();
-        let read = |process: &Path, file| fs::read_to_string(process.join(file)).unwrap_or_default();
-        let mut children = processes.filter(|process| read(process, "status").contains(&format!("PPid:\t{parent}\n")));
-        let helper = children.find(|child| read(child, "cmdline").contains("__guard-group"))?;
-        // It is ready when it has a session of its own.
-        pid(helper.file_name()?.to_str()?).filter(|&helper| getsid(Some(helper)) == Ok(helper))
-    };
     on_etcd(async |world| {
         // What the script does first, and what happens to the process that would kill it.
         let cases: [(&[&str], &str, Signal); 4] = [
@@ -680,6 +683,50 @@ async fn a_process_keeps_no_file_of_a_lease_that_has_ended() -> TestResult {
         closed.close().await?;
         drop(open(world, dir.path(), LONG).await?);
         equals("files and descriptors", (0, 0), async || (files(dir.path()).len(), descriptors_in(dir.path()))).await;
+        Ok(())
+    })
+    .await
+}
+
+/// The work of a session may outlive its runtime.
+#[tokio::test]
+async fn a_process_keeps_the_file_of_a_lease_that_lives() -> TestResult {
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let leave = || {
+            let builder = world.builder().ttl(LONG).lease_dir(dir.path());
+            let open = move || Builder::new_current_thread().enable_all().build().unwrap().block_on(builder.open());
+            thread::spawn(open).join().expect("it opens").map(|session| session.lease_id())
+        };
+        // The next session looks at them in this order.
+        let [living, ended] = [leave()?, leave()?];
+        world.client().lease_revoke(ended).await?;
+        let _next = open(world, dir.path(), LONG).await?;
+        until("it has looked at both", async || !file_of(dir.path(), ended).exists()).await;
+        assert!(file_of(dir.path(), living).exists());
+        world.client().lease_revoke(living).await?;
+        Ok(())
+    })
+    .await
+}
+
+/// A snapshot of a volume has the same inodes on another device, and a clone of a machine has the same devices, too.
+/// A test can make neither. So this pins the hash, on which all releases have to agree anyway.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_lease_is_bound_to_the_device_the_inode_and_the_boot_id() -> TestResult {
+    use std::os::unix::fs::MetadataExt as _;
+
+    on_etcd(async |world| {
+        let dir = tempdir()?;
+        let session = open(world, dir.path(), LONG).await?;
+        let file = file_of(dir.path(), session.lease_id());
+        let mut hash = hmac_sha256::Hash::new();
+        hash.update(fs::read_to_string(&file)?.split_inclusive('\n').next().ok_or("no secret")?);
+        hash.update(file.metadata()?.dev().to_be_bytes());
+        hash.update(file.metadata()?.ino().to_be_bytes());
+        hash.update(fs::read("/proc/sys/kernel/random/boot_id")?);
+        assert_eq!(session.lease_id().cast_unsigned(), u64::from_be_bytes(hash.finalize()[..8].try_into()?) >> 1);
         Ok(())
     })
     .await
