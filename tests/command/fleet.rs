@@ -126,3 +126,25 @@ async fn a_failed_slot_is_reported_and_tried_again() -> TestResult {
     })
     .await
 }
+
+/// Otherwise a balancer would see two leaders.
+#[tokio::test]
+async fn the_check_of_a_sidecar_fails_after_a_loss() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut command = tenure(world, &["elect", "--stay", "--check=127.0.0.1:0", "office", "value"]);
+        command.stderr(Stdio::piped());
+        let mut sidecar = Running::start(command)?;
+        let note = first_note(&mut sidecar).await?;
+        let address = note.split('/').nth(2).ok_or("an address")?;
+        assert!(sidecar.line().await?.starts_with("held office"));
+        assert!(get(address, "/").await?.starts_with("HTTP/1.1 200"));
+
+        let key = world.keys("office/").await.remove(0);
+        let _successor = world.session().await?.election("office").enqueue("next").await?;
+        world.client().delete(key, None).await?;
+        assert!(sidecar.line().await?.starts_with("lost office"));
+        assert!(get(address, "/").await?.starts_with("HTTP/1.1 503"));
+        stop(sidecar).await
+    })
+    .await
+}

@@ -11,10 +11,12 @@ use tokio::process::{ChildStderr, ChildStdin, Command};
 
 use crate::cli::code;
 use crate::common::command::{Running, program, tenure};
+use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
 use crate::common::tools::TENURE;
 use crate::common::{TestResult, World, get, on_etcd, soon, until};
 use crate::fleet::forget_all;
+use crate::reap::helper_of;
 
 /// Many processes start at once.
 const PATIENT: &str = "--dial-timeout=60s --command-timeout=60s";
@@ -193,6 +195,44 @@ async fn the_check_fails_as_soon_as_the_command_has_ended() -> TestResult {
         assert_eq!(world.keys("name/").await.len(), 1);
         script.input = None;
         script.running.ends_with(143).await
+    })
+    .await
+}
+
+/// As when somebody kills all processes with the name `tenure`.
+#[tokio::test]
+async fn the_command_dies_if_tenure_and_its_kill_helper_are_killed() -> TestResult {
+    on_etcd(async |world: &World| {
+        let mut script = Script::start(words(world, "lock --ttl=120s name"), "echo $$; read word")?;
+        let command = script.running.line().await?;
+        let parent = script.running.child.id().ok_or("it has ended")?;
+        until("the kill helper is ready", async || helper_of(parent).is_some()).await;
+        signal("-KILL", &helper_of(parent).ok_or("it has ended")?.as_raw_nonzero().to_string()).await?;
+        script.running.child.kill().await?;
+        until("the command has ended", async || !lives(&command)).await;
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn no_command_begins_while_renewals_fail() -> TestResult {
+    on_etcd(async |world: &World| {
+        let guard = world.session().await?.mutex("name").lock().await?;
+        let way = Mesh::start(&world.etcd.endpoints()[0]).await?;
+        let line = format!("lock --ttl=7s --on-jeopardy=ignore --endpoints={} name", way.endpoint);
+        let mut script = Script::start(words(world, &line), "echo $TENURE_KEY")?;
+        until("it waits", async || world.keys("name/").await.len() == 2).await;
+        let keys = world.keys("name/").await;
+        way.suffer(Sickness { kinds: vec![Requests::Renewals], symptom: Symptom::Silence });
+        script.note("renewals are failing").await?;
+        guard.unlock().await?;
+
+        // If the lease has ended before the grant, the command may run under the next one.
+        let ran_under = soon("it ends", script.running.lines.next_line()).await?;
+        assert!(ran_under.is_none_or(|key| !keys.contains(&key)), "it has begun in jeopardy");
+        soon("it ends", script.running.child.wait()).await?;
+        forget_all(world).await
     })
     .await
 }
