@@ -173,7 +173,8 @@ impl Drop for PendingRecord<'_> {
         self.guard.session().core().spawn(async move {
             let forgetting = async {
                 if let Some(record) = &seen {
-                    // A record that is still on its way fails from then on.
+                    // A record that is still on its way fails from then on. Otherwise it could appear after the read,
+                    // and others would skip the slot for a record that is about to be revoked.
                     tokio::select! {
                         () = wait_deleted(&core, vec![lock]) => {}
                         () = core.closing() => {}

@@ -85,6 +85,7 @@ impl WatchdogConfig {
             }
             let due = due(remaining, self.ttl, self.on_jeopardy);
             match due {
+                // The runtime and the kill helper kill, too. But the one may be blocked, and the other killed.
                 Escalation::Killed => self.processes.kill(),
                 Escalation::Asked if done < due => {
                     self.processes.tell(Signal::TERM);
