@@ -35,7 +35,11 @@ async fn main() -> anyhow::Result<()> {
     let guard = loop {
         tokio::select! {
             guard = ticket.granted() => break guard?,
-            _ = heartbeat.tick() => println!("heartbeat: {} ahead of us", ticket.position().await?),
+            // No `?` here: `position` fails in an outage, and a return would drop the ticket.
+            _ = heartbeat.tick() => match ticket.position().await {
+                Ok(ahead) => println!("heartbeat: {ahead} ahead of us"),
+                Err(error) => println!("heartbeat: still waiting: {error}"),
+            },
         }
     };
     println!("granted with token {}", guard.token());

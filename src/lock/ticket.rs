@@ -38,7 +38,11 @@ const SPENT: &str = "the ticket was granted before and is spent";
 /// let guard = loop {
 ///     tokio::select! {
 ///         guard = ticket.granted() => break guard?,
-///         _ = other_work.tick() => println!("{} ahead of us", ticket.position().await?),
+///         // No `?` here: `position` fails in an outage, and a return would drop the ticket.
+///         _ = other_work.tick() => match ticket.position().await {
+///             Ok(ahead) => println!("{ahead} ahead of us"),
+///             Err(error) => println!("still waiting: {error}"),
+///         },
 ///     }
 /// };
 /// guard.unlock().await?;
@@ -85,8 +89,11 @@ impl<G: Grant> Ticket<G> {
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if the place was lost and [`granted`](Self::granted) has not queued again yet. [`Error::Etcd`]
-    /// if etcd does not answer.
+    /// - [`Error::Unknown`] if etcd does not answer in time, and [`Error::Etcd`] if it refuses or cannot be reached.
+    ///   You still have your place.
+    /// - [`Error::Lost`] if the place was lost and [`granted`](Self::granted) has not queued again yet.
+    ///
+    /// Keep the ticket after these errors: `granted` waits through an outage.
     ///
     /// # Panics
     ///
