@@ -103,7 +103,9 @@ async fn serve(address: &str, advertised: Option<&str>) -> anyhow::Result<()> {
 }
 
 async fn ready(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
-    match *replica.health.borrow() {
+    // Copy the value first: while the channel is borrowed, the session cannot update it.
+    let health = *replica.health.borrow();
+    match health {
         Health::Safe => (StatusCode::OK, Json(json!({ "ready": true }))),
         Health::Jeopardy(deadline) => {
             let left = deadline.remaining().as_secs_f64();

@@ -24,8 +24,10 @@ use crate::transport::warnings::LoggedCauses;
 const TARGET: &str = "tenure::election::role";
 
 impl Election {
-    /// Returns a channel with the present role of this replica. Use it for readiness probes, and to forward requests to
-    /// the leader.
+    /// Returns a channel with the present role of this replica. Use it to forward requests to the leader.
+    ///
+    /// Clone the value before you work with it. While you hold a borrow of the channel, its next update blocks a thread
+    /// of the session's runtime.
     ///
     /// The role is [`Leading`](Role::Leading) during the terms of a [`run`](Self::run) or [`try_run`](Self::try_run) on
     /// this handle or a clone. It changes at the deadline of the lease at the latest, even if etcd cannot be reached.
