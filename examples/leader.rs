@@ -32,15 +32,25 @@ async fn main() -> anyhow::Result<()> {
     // then has two seconds to finish, and only after that the next replica leads.
     println!("{name} is a candidate; Ctrl-C to stop");
     let election = session.election("examples/leader").grace(Duration::from_secs(2));
-    let ran = election.run(name.as_str(), shutdown, |term| lead(term, session.lease_id())).await;
+    let ran = election.run(name.as_str(), shutdown, lead).await;
 
     session.close().await?;
     println!("{name} has left");
     Ok(ran?)
 }
 
+/// Cleans up after a term. After a loss the work is dropped at an `await`, so its last line would never run.
+struct Leading;
+
+impl Drop for Leading {
+    fn drop(&mut self) {
+        println!("no longer leading");
+    }
+}
+
 /// The work of one term.
-async fn lead(term: Arc<Leadership>, lease: i64) {
+async fn lead(term: Arc<Leadership>) {
+    let _leading = Leading;
     println!("leading with token {}", term.token());
     let ending = term.ending();
     let mut rounds = tokio::time::interval(Duration::from_secs(1));
@@ -50,13 +60,12 @@ async fn lead(term: Arc<Leadership>, lease: i64) {
             _ = rounds.tick() => {}
         }
         // The leader writes through its term, so etcd refuses the write if another one leads. The report is attached to the
-        // session's lease: etcd deletes it with the lease.
-        let with_lease = PutOptions::new().with_lease(lease);
+        // term's lease: etcd deletes it with the lease.
+        let with_lease = PutOptions::new().with_lease(term.lease());
         let report = TxnOp::put("examples/report", format!("{} in round {round}", term.token()), Some(with_lease));
         match term.txn(Txn::new().and_then([report])).await {
             Ok(_) => println!("round {round}"),
             Err(error) => println!("round {round} failed: {error}"),
         }
     }
-    println!("no longer leading");
 }

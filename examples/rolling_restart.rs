@@ -140,8 +140,8 @@ async fn lead(name: String, term: Arc<Leadership>) {
         }
     };
     let written: anyhow::Result<()> = written.await;
-    // After a transfer this line is not reached, because the work was dropped.
-    println!("{name} leads no longer: {written:?}");
+    // Only an error leads here. After a transfer or a loss, the work is dropped.
+    println!("{name} gives up its term: {written:?}");
 }
 
 /// Reads what the leader writes, bit by bit, and publishes how much it has read.

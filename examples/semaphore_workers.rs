@@ -47,14 +47,26 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Counts places as free again, also if the work is dropped.
+struct InUse {
+    busy: Arc<AtomicU32>,
+    places: u32,
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.busy.fetch_sub(self.places, Ordering::SeqCst);
+    }
+}
+
 async fn work(worker: u32, places: u32, machine: Semaphore, busy: Arc<AtomicU32>) -> anyhow::Result<()> {
     let guard = machine.acquire_many(places).await?;
     // If the place is lost, `run` drops the work, because somebody else may use the place.
     let now = guard
         .run(async {
             let now = busy.fetch_add(places, Ordering::SeqCst) + places;
+            let _in_use = InUse { busy, places };
             tokio::time::sleep(Duration::from_millis(20)).await;
-            busy.fetch_sub(places, Ordering::SeqCst);
             now
         })
         .await?;

@@ -135,9 +135,19 @@ async fn leader(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
     }
 }
 
+/// Cleans up after a term. After a loss the work is dropped at an `await`, so its last line would never run.
+struct Leading;
+
+impl Drop for Leading {
+    fn drop(&mut self) {
+        println!("no longer leading");
+    }
+}
+
 /// The leader's work: it writes a report through its term, so that etcd refuses it if another one leads. The report is
 /// attached to the lease of the term, and etcd deletes it with the lease.
 async fn work(term: Arc<Leadership>) {
+    let _leading = Leading;
     println!("leading with token {}", term.token());
     let ending = term.ending();
     let mut rounds = tokio::time::interval(Duration::from_secs(1));
@@ -148,5 +158,4 @@ async fn work(term: Arc<Leadership>) {
             println!("the report failed: {error}");
         }
     }
-    println!("no longer leading");
 }
