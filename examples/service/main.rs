@@ -2,7 +2,7 @@
 //!
 //! - `/ready` returns 200 while the session's lease is safe. Use it for a load balancer or a readiness probe.
 //! - `/leader` returns who leads, and for how long this is certain. Only the leader itself can be certain, until its
-//!   deadline. The other replicas return the leader that they saw last.
+//!   deadline. The other replicas return the leader that they see, or 503 while their lease is not safe.
 //!
 //! ```text
 //! cargo run --example service -- --replicas 3                  # three of them, on an etcd of their own
@@ -30,22 +30,27 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
-use tenure::{Election, Health, Leader, Leadership, Observation};
+use tenure::{Election, Health, Leadership, Role};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_stream::StreamExt;
 
 const USAGE: &str = "usage: service --listen HOST:PORT [--advertise HOST:PORT] | --replicas N [--port FIRST]";
+
+/// The default. With less, a restart of etcd would end the term and make all replicas unready.
+const TTL: Duration = Duration::from_secs(10);
+
+/// For `--replicas`, where somebody kills a replica and waits for the failover.
+const DEMO_TTL: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args: Vec<String> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["--listen", address] => serve(address, None).await,
-        ["--listen", address, "--advertise", advertised] => serve(address, Some(advertised)).await,
+        ["--listen", address] => serve(address, None, TTL).await,
+        ["--listen", address, "--advertise", advertised] => serve(address, Some(advertised), TTL).await,
         ["--listen", address, replicas::CHILD] => {
             common::end_with_parent()?;
-            serve(address, None).await
+            serve(address, None, DEMO_TTL).await
         }
         ["--replicas", count] => replicas::run(count.parse().context(USAGE)?, 8081).await,
         ["--replicas", count, "--port", first] => {
@@ -61,26 +66,18 @@ struct Replica {
     address: String,
     health: watch::Receiver<Health>,
     election: Election,
-    /// The leader that this replica saw last.
-    seen: watch::Receiver<Option<Leader>>,
+    role: watch::Receiver<Role>,
 }
 
-async fn serve(address: &str, advertised: Option<&str>) -> anyhow::Result<()> {
+async fn serve(address: &str, advertised: Option<&str>, ttl: Duration) -> anyhow::Result<()> {
     let shutdown = common::shutdown()?;
     let listener = TcpListener::bind(address).await.with_context(|| format!("listening on {address}"))?;
     let listens_on = listener.local_addr()?.to_string();
     let address = advertised.map_or(listens_on.clone(), str::to_owned);
-    let session = connect::session()?.identity(&address).ttl(Duration::from_secs(5)).open().await?;
+    let session = connect::session()?.identity(&address).ttl(ttl).open().await?;
 
     let election = session.election("examples/service");
-    let (sender, seen) = watch::channel(None);
-    let mut observations = election.observe().await?;
-    tokio::spawn(async move {
-        while let Some(Ok(observation)) = observations.next().await {
-            let leader = if let Observation::Leader(leader) = observation { Some(leader) } else { None };
-            sender.send_replace(leader);
-        }
-    });
+    let role = election.role();
 
     // Campaigns, leads and campaigns again, until `shutdown`.
     let leading = election.clone().grace(Duration::from_secs(2));
@@ -91,13 +88,14 @@ async fn serve(address: &str, advertised: Option<&str>) -> anyhow::Result<()> {
         leading.await
     });
 
-    let replica = Replica { address: address.clone(), health: session.health(), election, seen };
+    let replica = Replica { address: address.clone(), health: session.health(), election, role };
     let routes = Router::new().route("/ready", get(ready)).route("/leader", get(leader)).with_state(replica);
     println!("listening on http://{listens_on}");
     axum::serve(listener, routes).with_graceful_shutdown(shutdown.cancelled_owned()).await?;
 
-    leading.await??;
+    let led = leading.await;
     session.close().await?;
+    led??;
     println!("{address} has left");
     Ok(())
 }
@@ -124,14 +122,15 @@ async fn leader(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
         let leader = json!({ "leader": replica.address, "token": token, "certain_for_seconds": certain });
         return (StatusCode::OK, Json(leader));
     }
-    match &*replica.seen.borrow() {
-        Some(leader) => {
+    let role = replica.role.borrow().clone();
+    match role {
+        Role::Following(Some(leader)) => {
             let address = String::from_utf8_lossy(leader.value());
             let token = leader.token().to_string();
             let leader = json!({ "leader": address, "token": token, "certain_for_seconds": 0 });
             (StatusCode::OK, Json(leader))
         }
-        None => (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "leader": null }))),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "leader": null }))),
     }
 }
 
