@@ -37,7 +37,7 @@ async fn main() -> anyhow::Result<()> {
         workers.spawn(async move {
             for _ in 0..3 {
                 let guard = mutex.lock().await?;
-                let _ = guard.run(tokio::time::sleep(Duration::from_millis(20))).await;
+                guard.run(tokio::time::sleep(Duration::from_millis(20))).await?;
                 guard.unlock().await?;
             }
             Ok::<_, tenure::Error>(())

@@ -145,12 +145,19 @@ async fn lead(name: String, term: Arc<Leadership>) {
 }
 
 /// Reads what the leader writes, bit by bit, and publishes how much it has read.
-async fn follow(mut client: Client, published: Registration, slow: u64) -> anyhow::Result<()> {
+async fn follow(mut client: Client, published: Registration, slow: u64) {
     let mut has_read = 0;
     loop {
-        let entries = read(&mut client, ENTRIES).await?;
-        has_read += entries.saturating_sub(has_read).div_ceil(slow);
-        published.update(has_read.to_string()).await?;
+        let step = async {
+            let entries = read(&mut client, ENTRIES).await?;
+            has_read += entries.saturating_sub(has_read).div_ceil(slow);
+            anyhow::Ok(published.update(has_read.to_string()).await?)
+        };
+        // Nobody awaits this task. If it returned in an outage, the replica would stop reading without a word.
+        if let Err(error) = step.await {
+            eprintln!("cannot follow the leader: {error}");
+            sleep(Duration::from_secs(1)).await;
+        }
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -46,8 +46,10 @@ async fn main() -> anyhow::Result<()> {
                 println!("task {task} has changed it");
             } else {
                 let beside = reading.fetch_add(1, Ordering::SeqCst);
-                println!("task {task} reads {}, {beside} others do too", read(client).await?);
+                // If the lock is lost, a writer may begin. So `run` then drops the reading.
+                let address = guard.run(read(client)).await;
                 reading.fetch_sub(1, Ordering::SeqCst);
+                println!("task {task} reads {}, {beside} others do too", address??);
             }
             guard.unlock().await?;
             anyhow::Ok(())

@@ -36,7 +36,7 @@ async fn index(partition: Arc<Partition>, name: &str) {
         let progress = format!("{name} document {document} token {}", partition.token());
         let write = Txn::new().and_then([TxnOp::put(key.as_str(), progress, None)]);
         if let Err(error) = partition.txn(write).await {
-            println!("    {name}: a write for partition {} was refused: {error}", partition.index());
+            println!("    {name}: a write for partition {} has failed: {error}", partition.index());
             return;
         }
         tokio::select! {
