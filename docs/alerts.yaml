@@ -36,7 +36,11 @@ groups:
           summary: "{{ $labels.instance }} renews its lease only just in time"
           description: "A slow disk of etcd, a loaded network or a blocked runtime. See docs/troubleshooting.md."
       - alert: TenureWaitsLong
-        expr: tenure_cluster_oldest_wait_seconds > 600
+        # Candidates of an election do not count, so let a standby use `tenure elect`, not `tenure lock`.
+        # While one machine runs a job, the others wait. So jobs, which all have the second metric, get 6 hours.
+        expr: >-
+          (tenure_cluster_oldest_wait_seconds > 600 unless tenure_cluster_jobs_overdue{name!=""})
+          or tenure_cluster_oldest_wait_seconds > 6 * 3600
         labels:
           severity: warning
         annotations:

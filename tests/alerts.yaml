@@ -64,3 +64,22 @@ tests:
           - { labels: '{name="broken"}', value: 1 }
           - { labels: '{name="stopped"}', value: 1 }
           - { labels: '{name="cron"}', value: 1 }
+
+  - name: a long wait rings for a lock, and for a job only if its run hangs
+    interval: 1m
+    input_series:
+      - { series: 'tenure_cluster_oldest_wait_seconds{name="election"}', values: 0x2 }
+      - { series: 'tenure_cluster_oldest_wait_seconds{name="lock"}', values: 700x2 }
+      - { series: 'tenure_cluster_oldest_wait_seconds{name="report"}', values: 3600x2 }
+      - { series: 'tenure_cluster_jobs_overdue{name="report"}', values: 0x2 }
+      - { series: 'tenure_cluster_oldest_wait_seconds{name="hanging"}', values: 30000x2 }
+      - { series: 'tenure_cluster_jobs_overdue{name="hanging"}', values: 0x2 }
+      - { series: 'tenure_cluster_oldest_wait_seconds{prefix="mixed/"}', values: 700x2 }
+      - { series: 'tenure_cluster_jobs_overdue{prefix="mixed/"}', values: 0x2 }
+    promql_expr_test:
+      - expr: count by (name, prefix) (ALERTS{alertname="TenureWaitsLong",alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{name="lock"}', value: 1 }
+          - { labels: '{name="hanging"}', value: 1 }
+          - { labels: '{prefix="mixed/"}', value: 1 }
