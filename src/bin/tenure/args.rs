@@ -70,7 +70,7 @@ pub(crate) struct Common {
     /// The private key of the client certificate (PEM).
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", global = true)]
     pub(crate) key: Option<PathBuf>,
-    /// The time limit for connecting.
+    /// The timeout for connecting. `lock`, `elect`, `once` and `join` wait this long for an etcd that is unavailable.
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "2s", value_parser = duration, global = true)]
     pub(crate) dial_timeout: Duration,
     /// The time limit for a request. Waiting for the lock has none: see --timeout.
