@@ -58,7 +58,7 @@ pub(crate) struct Common {
     /// The user's password. Prefer the variable: others on this machine can read flags.
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, global = true)]
     pub(crate) password: Option<String>,
-    /// Read the user's password from the first line of this file. Without any password, the command asks for it.
+    /// Read the user's password from the first line of this file. Without any password, `tenure` asks for it.
     #[arg(long, env = "TENURE_PASSWORD_FILE", value_name = "FILE", global = true)]
     pub(crate) password_file: Option<PathBuf>,
     /// Trust servers whose certificate this authority (PEM) signed. Default: the system's authorities.
@@ -103,8 +103,9 @@ pub(crate) enum Action {
     ///
     /// CMD can use the terminal, and `tenure` forwards signals to it. If CMD ends by itself, the lock is released at once,
     /// even if CMD left processes in the background. If CMD is told to end, or a signal ends it, its processes are told, too,
-    /// and the lock is held until they have ended: see --kill-after. The processes of CMD are its descendants, except those
-    /// with a session of their own. On other systems than Linux, they are its process group.
+    /// and the lock is held until they have ended: see --kill-after. The processes of CMD are its descendants, except
+    /// daemons, which have called `setsid`. A program under `su -c` is no daemon, and ends with CMD.
+    /// On other systems than Linux, they are its process group.
     ///
     /// Ctrl-Z stops CMD and `tenure`, which then cannot renew the lease. `tenure` prints how many seconds you have to
     /// continue them, for example with `fg`. After that, CMD is killed.
@@ -113,8 +114,8 @@ pub(crate) enum Action {
     /// a second before it. So they have ended before the next holder starts. This also holds if `tenure` itself is
     /// killed or stopped: a second process watches over them, and on Linux the kernel kills CMD with its parent.
     ///
-    /// Three cases are out of reach: daemons, processes that changed their user, and a machine that was suspended. Use
-    /// TENURE_TOKEN to detect their late writes.
+    /// Three cases are out of reach: daemons, processes of another user unless `tenure` runs as root, and a machine
+    /// that was suspended. Use TENURE_TOKEN to detect their late writes.
     #[command(after_help = LOCK_EXAMPLES, after_long_help = LOCK_EXAMPLES)]
     Lock(Lock),
     /// Lead an election while a command runs, or until Ctrl-C
@@ -360,7 +361,7 @@ pub(crate) struct Once {
     /// Run the slot even if it has run before.
     #[arg(long)]
     pub(crate) again: bool,
-    /// If the command fails or its machine crashes, do not run it again elsewhere.
+    /// If CMD fails or its machine crashes, do not run it again elsewhere.
     #[arg(long)]
     pub(crate) at_most_once: bool,
     /// Remember for this long that the slot has run. With --every: beyond its period, and 1h by default.
