@@ -10,6 +10,7 @@
 //! | [`messages`] | What goes in, and what comes out? |
 //! | [`queue`] | What does a session keep for one name? |
 //! | `queue/enter.rs` | How does a place get its key? A free lock is granted here. |
+//! | `queue/order.rs` | How do a session's callers keep their order through an outage? |
 //! | `queue/learn.rs`, [`line`](mod@line) | What do replies and events prove? |
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |

@@ -1,4 +1,11 @@
 //! A worker's waiters in the long queue. `commands.rs` adds those of Go's `concurrency`.
+//!
+//! With `TENURE_CHAOS_LONG=1`, everybody waits in this queue: 48 sessions of new and older workers with 7 waiters each,
+//! and 16 `etcdctl lock`. Whenever no fault is left, the next one waits for 120 grants, so that waiters reach the
+//! front. The run fails if these take more than a minute.
+//!
+//! The checker prints how many grants came while the queue had more than 256 keys. It demands that most grants did, and
+//! that each of the three kinds of client got at least five of those.
 
 use std::sync::Arc;
 use std::time::Duration;
