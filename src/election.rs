@@ -94,11 +94,13 @@ impl Election {
     /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
     /// transfers to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
     ///
-    /// At shutdown, and usually in [`step_down`](Self::step_down), a leader resigns for the candidate with the highest
-    /// priority. The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
+    /// At shutdown, usually in [`step_down`](Self::step_down), and when the work of `try_run` has finished with `Ok`, a
+    /// leader resigns for the candidate with the highest priority.
+    /// The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
     /// The leader waits for them for 2 s or a third of the TTL, whichever is shorter, and then resigns in any case.
     ///
-    /// **After a crash, and if the work has returned or failed, the oldest candidate leads, whatever its priority.** So
+    /// **After a crash, if the work has failed, and if the work of `run` has returned, the oldest candidate leads,
+    /// whatever its priority.** So
     /// preferred replicas that keep failing cannot keep a healthy one from leading. The oldest candidate leads for the
     /// [`min_term`](Self::min_term). Then the candidates before the preferred one queue again, and the term ends as in
     /// `step_down`.
