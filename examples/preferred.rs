@@ -1,4 +1,4 @@
-//! A standby leads only while the main replica is away.
+//! A standby leads only while the main replica is down.
 //!
 //! ```text
 //! cargo run --example preferred

@@ -52,7 +52,7 @@ fn start(session: &Session, shutdown: &CancellationToken) -> Receiver<bool> {
     is_active
 }
 
-/// Shows a fail-over in virtual time.
+/// Shows a failover in virtual time.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn main() -> anyhow::Result<()> {
     let etcd = FakeEtcd::new();

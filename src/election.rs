@@ -124,7 +124,7 @@ impl Election {
     /// # }
     /// ```
     ///
-    /// `cargo run --example preferred` has a standby that leads only while the main replica is away.
+    /// `cargo run --example preferred` has a standby that leads only while the main replica is down.
     pub fn priority(mut self, priority: u32) -> Self {
         self.preference.priority = priority;
         self

@@ -139,7 +139,7 @@ impl Partitions {
     /// At shutdown, the replica stays in the group until its work has ended.
     ///
     /// All work runs in this one future, so it is concurrent but not parallel. Busy partitions take turns. Spawn tasks
-    /// for work that needs much processor time, and let them watch `ending`.
+    /// for work that needs much CPU time, and let them watch `ending`.
     ///
     /// # Errors
     ///

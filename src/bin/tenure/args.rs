@@ -275,7 +275,7 @@ pub(crate) struct Revoke {
 pub(crate) struct Reap {
     /// The lease directory of the processes.
     pub(crate) dir: PathBuf,
-    /// Keep doing so until a signal ends it, and wait for etcd however long it is away. For a sidecar.
+    /// Keep doing so until a signal ends it, and wait for etcd however long it is unavailable. For a sidecar.
     #[arg(long)]
     pub(crate) follow: bool,
 }
@@ -338,7 +338,7 @@ pub(crate) struct Elect {
     /// Lead for this long before handing over, and wait for this long before taking over [default: three TTLs].
     #[arg(long, value_name = "DURATION", requires = "priority", value_parser = duration)]
     pub(crate) min_term: Option<Duration>,
-    /// Campaign again after each term, and wait for etcd however long it is away. For a sidecar, which has no CMD.
+    /// Campaign again after each term, and wait for etcd however long it is unavailable. For a sidecar, which has no CMD.
     #[arg(long, conflicts_with_all = ["command", "now", "timeout"])]
     pub(crate) stay: bool,
     #[command(flatten)]
