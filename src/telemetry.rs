@@ -1,5 +1,8 @@
 //! Spans and metrics.
-#![cfg_attr(not(feature = "metrics"), allow(unused_variables, dead_code, reason = "what is measured goes nowhere"))]
+#![cfg_attr(
+    not(any(feature = "metrics", feature = "metrics-0-25")),
+    allow(unused_variables, dead_code, reason = "what is measured goes nowhere")
+)]
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -13,6 +16,27 @@ use crate::error::Loss;
 use crate::kind::Kind;
 use crate::sync::lock;
 use crate::token::FencingToken;
+
+/// Whether any version of the `metrics` facade is switched on.
+pub(crate) const HAS_METRICS: bool = cfg!(any(feature = "metrics", feature = "metrics-0-25"));
+
+/// Runs `$code` for each version of the facade that is switched on, with `metrics` as the name of that version.
+///
+/// Each version has its own recorder. If another crate of the program switches on the second feature, the exporter of
+/// the first must still get everything.
+macro_rules! record {
+    ($code:expr) => {
+        #[cfg(feature = "metrics")]
+        {
+            $code;
+        }
+        #[cfg(feature = "metrics-0-25")]
+        {
+            use metrics_0_25 as metrics;
+            $code;
+        }
+    };
+}
 
 /// The span and the start of a wait, from the request to the grant.
 #[derive(Clone, Debug)]
@@ -55,9 +79,8 @@ pub(crate) fn warn_of_repeated_namespace(namespace: &str, name: &str) {
 
 impl Waiting {
     pub(crate) fn new(kind: Kind, name: &str, identity: &str) -> Self {
-        #[cfg(feature = "metrics")]
         if kind == Kind::Election {
-            metrics::gauge!("tenure_leading", "name" => name.to_owned()).increment(0);
+            record!(metrics::gauge!("tenure_leading", "name" => name.to_owned()).increment(0));
         }
         let span = tracing::info_span!("wait", kind = kind.label(), name, identity, key = Empty, token = Empty);
         Self { kind, span, since: Instant::now() }
@@ -72,8 +95,7 @@ impl Waiting {
     pub(crate) fn again(&self, name: &str, lost: i64, lease: i64) {
         let message = "a place in the queue was lost, and is taken again at the back";
         tracing::warn!(parent: &self.span, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{message}");
-        #[cfg(feature = "metrics")]
-        metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1);
+        record!(metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1));
     }
 
     /// Somebody whom it waits for will not go by itself.
@@ -85,21 +107,18 @@ impl Waiting {
 
     /// Records how many keys were ahead when the place entered the queue.
     pub(crate) fn behind(&self, ahead: u32) {
-        #[cfg(feature = "metrics")]
-        metrics::histogram!("tenure_queue_length", "kind" => self.kind.label()).record(ahead);
+        record!(metrics::histogram!("tenure_queue_length", "kind" => self.kind.label()).record(ahead));
     }
 
     /// Records what ended a wait: `memory`, `receipt`, `event` or `list`.
     pub(crate) fn handed_over(&self, by: &'static str) {
-        #[cfg(feature = "metrics")]
-        metrics::counter!("tenure_handovers_total", "kind" => self.kind.label(), "by" => by).increment(1);
+        record!(metrics::counter!("tenure_handovers_total", "kind" => self.kind.label(), "by" => by).increment(1));
     }
 
     pub(crate) fn granted(&self, name: &str, identity: &str, key: &str, token: FencingToken) -> Holding {
         let Self { kind, ref span, since } = *self;
         span.record("token", token.0);
-        #[cfg(feature = "metrics")]
-        metrics::histogram!("tenure_wait_seconds", "kind" => kind.label()).record(since.elapsed());
+        record!(metrics::histogram!("tenure_wait_seconds", "kind" => kind.label()).record(since.elapsed()));
         let kind_label = kind.label();
         let held = tracing::info_span!("hold", kind = kind_label, name, identity, key, token = token.0);
         held.follows_from(span);
@@ -111,18 +130,16 @@ impl Holding {
     /// Ends the span of the hold. `loss` is `None` for a release.
     pub(crate) fn ended(&self, loss: Option<Loss>) {
         drop(lock(&self.span).take());
-        #[cfg(feature = "metrics")]
-        {
+        record!({
             metrics::histogram!("tenure_hold_seconds", "kind" => self.kind.label()).record(self.since.elapsed());
             if let Some(loss) = loss {
                 metrics::counter!("tenure_losses_total", "kind" => self.kind.label(), "reason" => reason(loss))
                     .increment(1);
             }
-        }
+        });
     }
 }
 
-#[cfg(feature = "metrics")]
 fn reason(loss: Loss) -> &'static str {
     match loss {
         Loss::Expired => "expired",
@@ -137,7 +154,12 @@ fn reason(loss: Loss) -> &'static str {
 
 /// Adds 1 to a gauge for as long as it lives. Several sessions of a process share each gauge.
 #[must_use = "the gauge falls again when this is dropped"]
-pub(crate) struct Counted(#[cfg(feature = "metrics")] metrics::Gauge);
+pub(crate) struct Counted {
+    #[cfg(feature = "metrics")]
+    gauge: metrics::Gauge,
+    #[cfg(feature = "metrics-0-25")]
+    gauge_0_25: metrics_0_25::Gauge,
+}
 
 impl Counted {
     /// Counts a term in the election `name`.
@@ -151,58 +173,57 @@ impl Counted {
     }
 
     fn new(metric: &'static str, label: &'static str, value: &str) -> Self {
+        let counted = Self {
+            #[cfg(feature = "metrics")]
+            gauge: metrics::gauge!(metric, label => value.to_owned()),
+            #[cfg(feature = "metrics-0-25")]
+            gauge_0_25: metrics_0_25::gauge!(metric, label => value.to_owned()),
+        };
         #[cfg(feature = "metrics")]
-        {
-            let gauge = metrics::gauge!(metric, label => value.to_owned());
-            gauge.increment(1);
-            Self(gauge)
-        }
-        #[cfg(not(feature = "metrics"))]
-        Self()
+        counted.gauge.increment(1);
+        #[cfg(feature = "metrics-0-25")]
+        counted.gauge_0_25.increment(1);
+        counted
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
         #[cfg(feature = "metrics")]
-        self.0.decrement(1);
+        self.gauge.decrement(1);
+        #[cfg(feature = "metrics-0-25")]
+        self.gauge_0_25.decrement(1);
     }
 }
 
 /// Records a renewal that took `took`, when `left` remained until the deadline.
 pub(crate) fn renewed(took: Duration, left: Duration) {
-    #[cfg(feature = "metrics")]
-    {
+    record!({
         metrics::histogram!("tenure_renewal_seconds").record(took);
         metrics::histogram!("tenure_renewal_margin_seconds").record(left);
-    }
+    });
 }
 
 pub(crate) fn renewal_failed() {
-    #[cfg(feature = "metrics")]
-    metrics::counter!("tenure_renewal_failures_total").increment(1);
+    record!(metrics::counter!("tenure_renewal_failures_total").increment(1));
 }
 
 pub(crate) fn jeopardy() {
-    #[cfg(feature = "metrics")]
-    metrics::counter!("tenure_jeopardies_total").increment(1);
+    record!(metrics::counter!("tenure_jeopardies_total").increment(1));
 }
 
 pub(crate) fn watches_restarted() {
-    #[cfg(feature = "metrics")]
-    metrics::counter!("tenure_watch_restarts_total").increment(1);
+    record!(metrics::counter!("tenure_watch_restarts_total").increment(1));
 }
 
 /// Records a datagram that had no effect.
 pub(crate) fn datagram_refused(reason: &'static str) {
-    #[cfg(feature = "metrics")]
-    metrics::counter!("tenure_datagrams_refused_total", "reason" => reason).increment(1);
+    record!(metrics::counter!("tenure_datagrams_refused_total", "reason" => reason).increment(1));
 }
 
 /// Describes the metrics to the installed recorder, and lets them begin at 0.
 pub(crate) fn describe() {
-    #[cfg(feature = "metrics")]
-    {
+    record!({
         use metrics::Unit::{Count, Seconds};
         use metrics::{describe_counter, describe_gauge, describe_histogram};
 
@@ -224,31 +245,32 @@ pub(crate) fn describe() {
         describe_counter!("tenure_watch_restarts_total", Count, "Watch streams that broke and were opened again");
         describe_gauge!("tenure_leading", Count, "1 while this process leads the election, else 0");
         describe_gauge!("tenure_sessions", Count, "Open sessions, by the health of their lease");
-        begin_at_zero();
-    }
+    });
+    begin_at_zero();
 }
 
 /// Prometheus sees no increase in a counter that first appears with 1, so an alert would miss the first event.
-#[cfg(feature = "metrics")]
 fn begin_at_zero() {
-    use metrics::{counter, gauge};
+    record!({
+        use metrics::{counter, gauge};
 
-    for kind in [Kind::Mutex, Kind::Election, Kind::Read, Kind::Write, Kind::Semaphore].map(Kind::label) {
-        counter!("tenure_reentries_total", "kind" => kind).increment(0);
-        for loss in [Loss::Expired, Loss::Refused, Loss::Revoked, Loss::Deleted, Loss::Rewound, Loss::Closed] {
-            counter!("tenure_losses_total", "kind" => kind, "reason" => reason(loss)).increment(0);
+        for kind in [Kind::Mutex, Kind::Election, Kind::Read, Kind::Write, Kind::Semaphore].map(Kind::label) {
+            counter!("tenure_reentries_total", "kind" => kind).increment(0);
+            for loss in [Loss::Expired, Loss::Refused, Loss::Revoked, Loss::Deleted, Loss::Rewound, Loss::Closed] {
+                counter!("tenure_losses_total", "kind" => kind, "reason" => reason(loss)).increment(0);
+            }
+            for by in ["memory", "receipt", "event", "list"] {
+                counter!("tenure_handovers_total", "kind" => kind, "by" => by).increment(0);
+            }
         }
-        for by in ["memory", "receipt", "event", "list"] {
-            counter!("tenure_handovers_total", "kind" => kind, "by" => by).increment(0);
+        for reason in ["malformed", "unknown", "forged", "limit"] {
+            counter!("tenure_datagrams_refused_total", "reason" => reason).increment(0);
         }
-    }
-    for reason in ["malformed", "unknown", "forged", "limit"] {
-        counter!("tenure_datagrams_refused_total", "reason" => reason).increment(0);
-    }
-    for name in ["tenure_renewal_failures_total", "tenure_jeopardies_total", "tenure_watch_restarts_total"] {
-        counter!(name).increment(0);
-    }
-    for health in ["safe", "jeopardy", "lost"] {
-        gauge!("tenure_sessions", "health" => health).increment(0);
-    }
+        for name in ["tenure_renewal_failures_total", "tenure_jeopardies_total", "tenure_watch_restarts_total"] {
+            counter!(name).increment(0);
+        }
+        for health in ["safe", "jeopardy", "lost"] {
+            gauge!("tenure_sessions", "health" => health).increment(0);
+        }
+    });
 }

@@ -97,8 +97,12 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     for page in Page::all("docs/guide") {
         let name = page.path.file_stem().ok_or("no name")?.display();
         for block in page.blocks() {
-            // `tests/etcd/proxies.rs` runs the configurations of the proxies.
-            assert!(["rust", "sh", "nginx", "haproxy"].contains(&block.language), "{name}: ```{}", block.language);
+            // `tests/etcd/proxies.rs` runs the configurations of the proxies. `tests/blocks` has the lines for an exporter.
+            assert!(
+                ["rust", "sh", "toml", "nginx", "haproxy"].contains(&block.language),
+                "{name}: ```{}",
+                block.language
+            );
         }
         for number in 1..=page.text.matches("```rust").count() {
             assert!(tests.contains(&format!("block!({name}, {number})")), "nothing compiles block {number} of {name}");

@@ -5,6 +5,8 @@ use std::time::Duration;
 use anyhow::Result;
 use guide_blocks::block;
 use tenure::testing::{Etcd, FakeEtcd};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 /// The token of a holder that has lost its lock, and that of the next one.
@@ -61,5 +63,37 @@ async fn a_cron_expression_is_a_schedule() -> Result<()> {
 #[tokio::test(start_paused = true)]
 async fn a_schedule_follows_summer_time() -> Result<()> {
     block!(testing, 2);
+    Ok(())
+}
+
+/// An exporter on another version of the facade compiles, and gets nothing.
+#[tokio::test]
+async fn the_exporter_of_the_page_gets_the_metrics() -> Result<()> {
+    let exporter = include_str!("../Cargo.toml").lines().find(|line| line.starts_with("metrics-exporter"));
+    assert!(exporter.is_some_and(|line| include_str!("../../../docs/guide/observability.md").contains(line)));
+
+    let etcd = Etcd::start().await?;
+    let endpoints = etcd.endpoints();
+    let address = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    block!(observability, 1);
+    let scrape = async || {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+        let mut page = String::new();
+        stream.read_to_string(&mut page).await?;
+        anyhow::Ok(page)
+    };
+
+    let _term = session.election("exported").campaign("").await?;
+    let page = scrape().await?;
+    for series in [
+        r#"tenure_leading{name="exported"} 1"#,
+        r#"tenure_wait_seconds{kind="election",quantile="0.99"}"#,
+        "tenure_jeopardies_total",
+        r#"tenure_sessions{health="safe"}"#,
+    ] {
+        assert!(page.contains(series), "{series} is not in {page}");
+    }
+    assert!(!page.contains(r#"tenure_sessions{health="safe"} 0"#), "nothing counts the sessions");
     Ok(())
 }
