@@ -111,6 +111,30 @@ async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
     Ok(())
 }
 
+/// A loss drops the work, so its last line does not run.
+#[tokio::test]
+#[ignore = "needs the examples built"]
+async fn the_leader_and_the_service_clean_up_after_a_loss() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let session = etcd.session(LIMIT).await?;
+    let mut service = command("service");
+    service.args(["--listen", "127.0.0.1:0"]).env("ETCDCTL_ENDPOINTS", etcd.endpoints().join(","));
+    for (command, name) in [(command_on(&etcd, "leader"), "examples/leader"), (service, "examples/service")] {
+        let mut replica = Running::start(command)?;
+        while !replica.line().await?.starts_with("leading with token") {}
+        let election = session.election(name);
+        election.force_release(election.leader().await?.ok_or("nobody leads")?.token()).await?;
+        loop {
+            let line = replica.line().await?;
+            assert!(!line.starts_with("leading with token"), "{name} leads again, and has not cleaned up");
+            if line == "no longer leading" {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
 fn command_on(etcd: &Etcd, example: &str) -> Command {
     let mut command = command(example);
     command.env("ETCD_ENDPOINTS", &etcd.endpoints()[0]);

@@ -36,6 +36,12 @@ async fn value(session: &Session, key: &str) -> Result<String> {
     Ok(session.client().get(key, None).await?.kvs().iter().map(|kv| String::from_utf8_lossy(kv.value())).collect())
 }
 
+/// Longer than the timeout of a request, and too short to cost a lock.
+const OUTAGE: Duration = Duration::from_secs(7);
+
+/// How an outage begins and ends: etcd hangs, or it refuses connections.
+const OUTAGES: [[fn(&FakeEtcd); 2]; 2] = [[FakeEtcd::freeze, FakeEtcd::resume], [FakeEtcd::kill, FakeEtcd::restart]];
+
 async fn reindex() -> Result<()> {
     Ok(())
 }
@@ -136,7 +142,6 @@ async fn a_leader_whose_step_hangs_makes_room() -> Result<()> {
     block!(elections, 1);
     begun.notified().await;
     assert!(is_leader());
-    block!(elections, 4);
     let _next = timeout(4 * TTL, session.election("scheduler").campaign("next")).await??;
     assert!(!is_leader());
     shutdown.cancel();
@@ -234,6 +239,7 @@ async fn state_is_kept_after_an_outage_unless_another_has_held() -> Result<()> {
     assert!(!take_over(&first, None).await?);
 
     etcd.pause(0)?;
+    let save_progress = async |_| ();
     block!(leases, 2);
     assert!(first.is_valid(), "jeopardy ends no lock");
     first.lost().await;
@@ -317,5 +323,116 @@ async fn a_leader_that_is_cut_off_stops_and_can_lead_again() -> Result<()> {
     let term = election.term().expect("it leads");
     etcd.expire(first.lease_id());
     assert_eq!(term.run(pending::<()>()).await, Err(Loss::Revoked));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ticket_keeps_its_place_through_an_outage() -> Result<()> {
+    for [begin, end] in OUTAGES {
+        let etcd = FakeEtcd::new();
+        let mutex = etcd.session(TTL).await?.mutex("name");
+        let holder = mutex.lock().await?;
+        let waiting = async {
+            let mut progress = interval(Duration::from_secs(1));
+            block!(locks, 7);
+            anyhow::Ok(guard.token())
+        };
+        let outage = async {
+            crate::common::until("it waits", async || mutex.queue().await.is_ok_and(|all| all.len() == 2)).await;
+            let place = mutex.queue().await?[1].token();
+            begin(&etcd);
+            sleep(OUTAGE).await;
+            end(&etcd);
+            holder.unlock().await?;
+            Ok(place)
+        };
+        let (granted, place) = tokio::try_join!(waiting, outage)?;
+        assert_eq!(granted, place);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_is_repeated_through_an_outage() -> Result<()> {
+    for [begin, end] in OUTAGES {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(TTL).await?;
+        let guard = session.mutex("billing").lock().await?;
+        begin(&etcd);
+        let writing = async {
+            block!(errors, 1);
+            anyhow::Ok(reply)
+        };
+        let outage = async {
+            sleep(OUTAGE).await;
+            end(&etcd);
+            Ok(())
+        };
+        tokio::try_join!(writing, outage)?;
+        assert_eq!(session.client().get("invoices/1047", None).await?.kvs()[0].version(), 1);
+    }
+    Ok(())
+}
+
+/// The block is spawned, so that a borrow across its `await` does not compile. Otherwise the test would hang.
+#[tokio::test(start_paused = true)]
+async fn the_session_recovers_during_the_work_for_jeopardy() -> Result<()> {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    let guard = session.mutex("name").lock().await?;
+    etcd.freeze();
+    let saving = tokio::spawn(async move {
+        let save_progress = |_| {
+            etcd.resume();
+            sleep(2 * TTL)
+        };
+        block!(leases, 2);
+        assert!(guard.is_valid() && session.health().borrow().is_safe());
+        Ok(())
+    });
+    saving.await?
+}
+
+/// The block is spawned, so that a borrow across its `await` does not compile. Otherwise the test would hang.
+#[tokio::test(start_paused = true)]
+async fn the_role_changes_while_a_request_is_handled() -> Result<()> {
+    let election = FakeEtcd::new().session(TTL).await?.election("scheduler");
+    let shutdown = CancellationToken::new();
+    tokio::spawn(election.clone().run("here", shutdown.clone(), |_| pending()));
+    let seen = election.role();
+    let is_leading = move || matches!(*seen.borrow(), tenure::Role::Leading(_));
+    until(&is_leading).await;
+    let request = tokio::spawn(async move {
+        let handle = |_| {
+            shutdown.cancel();
+            until(|| !is_leading())
+        };
+        let forward_to = |_: &[u8]| async {};
+        block!(elections, 4);
+        assert!(!is_leading(), "the request was not handled");
+    });
+    Ok(request.await?)
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_is_loaded_until_a_load_has_succeeded() -> Result<()> {
+    block!(outages, 1);
+    let mutex = FakeEtcd::new().session(TTL).await?.mutex("scheduler");
+    let mut last = None;
+    let mut loads = 0;
+    for expected in [1, 2, 2] {
+        let guard = mutex.lock().await?;
+        let mut load_state = async || {
+            loads += 1;
+            anyhow::ensure!(loads > 1, "the first load fails");
+            Ok(())
+        };
+        let beginning = async {
+            block!(outages, 2);
+            anyhow::Ok(())
+        };
+        assert_eq!(beginning.await.is_ok(), expected > 1);
+        assert_eq!(loads, expected);
+    }
     Ok(())
 }

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use crate::common::command::{Running, program, tenure};
 use crate::common::port::Port;
 use crate::common::tools::{self, TENURE};
-use crate::common::{LONG, TestResult, disable_auth, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, disable_auth, get, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -242,6 +243,64 @@ async fn systemd_knows_the_exit_code_after_sigterm() -> TestResult {
         until("it holds", async || !world.keys("jobs/reindex/").await.is_empty()).await;
         let code = terminate(running).await?.code().ok_or("it returns a code")?;
         assert_eq!(setting("SuccessExitStatus"), Some(&*code.to_string()));
+        Ok(())
+    })
+    .await
+}
+
+/// The alert `TenureWaitsLong` fires when this gauge has grown.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_standby_of_the_unit_does_not_count_as_a_long_wait() -> TestResult {
+    on_etcd(async |world| {
+        let unit = blocks(&read("docs/kubernetes.md"), "ini").concat();
+        let line = unit.lines().find(|line| line.starts_with("ExecStart=")).ok_or("it starts something")?;
+        let words: Vec<_> = line.split(' ').skip(1).take_while(|word| *word != "--").collect();
+        let start = || tenure(world, &words).args(["--", "sleep", "600"]).spawn();
+        let port = Port::reserve()?;
+        let address = port.address.to_string();
+        let server = tenure(world, &["serve", "--listen", &address]).stdout(Stdio::null()).spawn()?;
+        let processes = [server, start()?, start()?];
+
+        let has = async |series| get(&address, "/metrics").await.is_ok_and(|page| page.contains(series));
+        until("one waits", async || has("tenure_cluster_waiters{name=\"jobs/reindex\"} 1").await).await;
+        assert!(has("tenure_cluster_oldest_wait_seconds{name=\"jobs/reindex\"} 0.0\n").await);
+        for process in processes {
+            terminate(process).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Neither cron nor the CronJob tries again.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_nightly_jobs_wait_for_etcd() -> TestResult {
+    on_etcd(async |world| {
+        world.etcd.kill(0)?;
+        let mut jobs = Vec::new();
+        for file in ["docs/kubernetes.md", "docs/command.md", "src/bin/tenure/help/once.txt"] {
+            let text = read(file).replace("\\%", "%");
+            let line = text.lines().find(|line| line.contains("+%F")).ok_or("no job")?;
+            let (_, rest) = line.split_once("tenure ").ok_or("another program")?;
+            let (arguments, _) = rest.split_once(" -- ").ok_or("no CMD")?;
+            let script = format!("exec \"$0\" --namespace {file}/ {arguments} -- echo reported 2>&1");
+            jobs.push(Running::start(program("sh", world, &["-c", &script, TENURE]))?);
+        }
+        for job in &mut jobs {
+            job.says("trying for up to 600s").await?;
+        }
+
+        world.etcd.restart(0).await?;
+        for job in &mut jobs {
+            job.says("reported").await?;
+            job.ends_with(0).await?;
+        }
+
+        // The records of the jobs outlive their sessions.
+        let mut client = world.etcd.client().await?;
+        for lease in client.leases().await?.leases() {
+            client.lease_revoke(lease.id()).await?;
+        }
         Ok(())
     })
     .await
