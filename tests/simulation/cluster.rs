@@ -1,9 +1,11 @@
 //! The faults that are in force, and who leads etcd. There is no log: only the times of Raft are modelled.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::world::{Millis, WORLD, now, sleep};
 
+/// The size of a cluster, unless it has one member.
 pub(crate) const MEMBERS: usize = 3;
 const TICK: Millis = 100;
 
@@ -13,6 +15,12 @@ pub(crate) enum Kind {
     Write,
     Watch,
     Renewal,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Direction {
+    ToEtcd,
+    FromEtcd,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -35,6 +43,14 @@ pub(crate) enum Fault {
     Slow { least: Millis, most: Millis },
     /// A round trip from a client takes a time from this range.
     Latency { least: Millis, most: Millis },
+    /// Packets in one direction take so much longer.
+    Delayed(Direction, Millis),
+    /// No packet arrives in one direction.
+    Blocked(Direction),
+    /// It renews nothing, and answers with the seconds that remain, as a `grpc-proxy` in trouble does.
+    Unrenewed,
+    /// Asked for a time to live, it says "for ever", as a leader does while it steps down.
+    Demoted,
     /// So many packets in a hundred are lost between the clients and it. 100 is a black hole.
     Loss(u8),
     /// A black hole for this replica only.
@@ -66,13 +82,23 @@ pub(crate) struct Member {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Cluster {
-    pub(crate) members: [Member; MEMBERS],
+    pub(crate) members: Vec<Member>,
+    pub(crate) round_trip: Millis,
     pub(crate) leader: Option<usize>,
     pub(crate) term: u64,
     was_split: bool,
 }
 
 impl Cluster {
+    /// Member 0 leads.
+    pub(crate) fn new(members: usize, round_trip: Millis) -> Self {
+        Self { members: vec![Member::default(); members], round_trip, leader: Some(0), term: 1, was_split: false }
+    }
+
+    pub(crate) fn all(&self) -> Range<usize> {
+        0..self.members.len()
+    }
+
     pub(crate) fn has(&self, member: usize, fault: &Fault) -> bool {
         self.members[member].faults.contains(fault)
     }
@@ -95,7 +121,7 @@ impl Cluster {
 
     /// Whether some member serves everybody promptly.
     pub(crate) fn serves(&self) -> bool {
-        (0..MEMBERS).any(|member| self.applies(member) && self.members[member].faults.is_empty())
+        self.all().any(|member| self.applies(member) && self.members[member].faults.is_empty())
     }
 
     /// Adds a fault. Call it in [`change`].
@@ -118,8 +144,8 @@ impl Cluster {
 
     /// Draws the conclusions from the faults and the time.
     pub(crate) fn settle(&mut self) {
-        let voters: Vec<_> = (0..MEMBERS).filter(|member| self.votes(*member)).collect();
-        let has_quorum = voters.len() > MEMBERS / 2;
+        let voters: Vec<_> = self.all().filter(|member| self.votes(*member)).collect();
+        let has_quorum = voters.len() > self.members.len() / 2;
         self.leader = self.leader.filter(|leader| has_quorum && voters.contains(leader));
         let is_split = self.has(0, &Fault::SplitVote);
         let was_split = std::mem::replace(&mut self.was_split, is_split);
@@ -139,7 +165,7 @@ impl Cluster {
             self.leader = successor.copied();
             self.term += 1;
         }
-        for index in 0..MEMBERS {
+        for index in self.all() {
             let applies = self.applies(index);
             let ticks = !self.has(index, &Fault::Frozen) && !self.has(index, &Fault::Stalled);
             let member = &mut self.members[index];
@@ -175,6 +201,7 @@ pub(crate) async fn tick() {
     loop {
         // Tenure takes tokio's clock for paused only while it differs from the system's.
         crate::system::set_clock(Duration::from_millis(now()) + Duration::from_nanos(1));
+        crate::truth::check_sessions();
         change(|_| ());
         sleep(TICK).await;
     }

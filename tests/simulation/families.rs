@@ -1,7 +1,9 @@
 //! The families of faults. Their bounds are the figures of the guide's pages on connecting and on leases.
 
+use crate::cluster::Direction::{self, *};
 use crate::cluster::Fault::{self, *};
 use crate::cluster::{Kind, MEMBERS};
+use crate::figure::Figure::*;
 use crate::plan::{Load, Plan, Route};
 use crate::simulate;
 use crate::world::Millis;
@@ -18,6 +20,9 @@ const IDLE_AFTER_OUTAGE: Millis = 1_500;
 /// The same if a member is silent. A waiter notices that at its next renewal.
 const IDLE_BESIDE_SILENCE: Millis = 2_500;
 
+/// The same if the member has answered slowly, and so gets more time.
+const IDLE_AFTER_SLOW_ANSWERS: Millis = 5_000;
+
 /// The same if the member still renews leases. A waiter notices that when its watch tests itself.
 const IDLE_BESIDE_SILENT_WATCH: Millis = 6_500;
 
@@ -33,6 +38,10 @@ fn two() -> [usize; 2] {
 /// Half of the runs reach the limit.
 fn up_to(limit: Millis) -> Millis {
     fastrand::u64(limit / 2..limit * 3 / 2).min(limit)
+}
+
+fn direction() -> Direction {
+    fastrand::choice([ToEtcd, FromEtcd]).unwrap()
 }
 
 fn sickness() -> Fault {
@@ -57,7 +66,8 @@ fn slowness() -> Fault {
 fn any_fault(longest: Millis) -> (Millis, Fault) {
     let plain = [Killed, Draining, Frozen, Isolated, Stalled, Loss(100), Loss(20), Reset, Forgotten];
     let drawn = [sickness(), delay(50), slowness(), Cut(fastrand::usize(..3))];
-    let fault = fastrand::choice([&plain[..], &drawn].concat()).unwrap();
+    let one_way = [Blocked(direction()), Delayed(direction(), up_to(3_000))];
+    let fault = fastrand::choice([&plain[..], &drawn, &one_way].concat()).unwrap();
     (if matches!(fault, Reset | Forgotten) { 1 } else { fastrand::u64(100..longest) }, fault)
 }
 
@@ -67,7 +77,7 @@ fn crash<'a>(plan: &'a mut Plan, members: &[usize], lasts: Millis) -> &'a mut Pl
 }
 
 fn survives(plan: &mut Plan, idle: Millis) {
-    plan.ends_no_term().spares_the_user().at_most("idle_in_vain", idle);
+    plan.ends_no_term().spares_the_user().at_most(IdleInVain, idle);
 }
 
 /// The replicas have started when the faults begin.
@@ -76,14 +86,14 @@ fn fleet(plan: &mut Plan) -> &mut Plan {
     plan.service.load = Load::Idle;
     plan.deploys_after = None;
     plan.at = 8_000;
-    plan.at_most("leases_lost", 0).at_most("failed_opens", 0)
+    plan.at_most(LeasesLost, 0).at_most(FailedOpens, 0)
 }
 
 #[test]
 fn calm() {
     simulate(|plan| {
-        survives(plan.fault(&[], LASTING_FAULT, Reset), 500);
-        plan.at_most("dials", 4).at_most("logins", 4).at_most("copies", 0);
+        survives(plan.any_size().fault(&[], LASTING_FAULT, Reset), 500);
+        plan.at_most(Dials, 4).at_most(Logins, 4).at_most(Copies, 0);
     });
 }
 
@@ -94,7 +104,7 @@ fn kill() {
 
 #[test]
 fn restart() {
-    simulate(|plan| survives(crash(plan, ALL, up_to(4_000)), IDLE_AFTER_OUTAGE));
+    simulate(|plan| survives(crash(plan.any_size(), ALL, up_to(4_000)), IDLE_AFTER_OUTAGE));
 }
 
 #[test]
@@ -105,7 +115,7 @@ fn quorum() {
 #[test]
 fn blackout() {
     simulate(|plan| {
-        plan.fault(ALL, up_to(4_000), Loss(100)).ends_no_term().at_most("idle_in_vain", IDLE_AFTER_OUTAGE);
+        plan.any_size().fault(ALL, up_to(4_000), Loss(100)).ends_no_term().at_most(IdleInVain, IDLE_AFTER_OUTAGE);
     });
 }
 
@@ -123,6 +133,7 @@ fn rolling() {
 #[test]
 fn reset() {
     simulate(|plan| {
+        plan.any_size();
         for _ in 0..8 {
             plan.fault(ALL, 1, Reset).later(fastrand::u64(..6_000));
         }
@@ -139,7 +150,7 @@ fn lost_writes() {
         for _ in 0..5 {
             plan.fault(ALL, 300, LosesWrites).later(5_000);
         }
-        survives(plan.at_most("failed_tries", 0), IDLE_BESIDE_SILENCE);
+        survives(plan.at_most(FailedTries, 0), IDLE_BESIDE_SILENCE);
     });
 }
 
@@ -170,8 +181,8 @@ fn unreachable() {
 #[test]
 fn forgotten() {
     simulate(|plan| {
-        plan.fault(ALL, 1, Forgotten).ends_no_term().at_most("user_leases_lost", 0);
-        plan.at_most("idle_in_vain", IDLE_BESIDE_SILENCE);
+        plan.any_size().fault(ALL, 1, Forgotten).ends_no_term().at_most(UserLeasesLost, 0);
+        plan.at_most(IdleInVain, IDLE_BESIDE_SILENCE);
     });
 }
 
@@ -195,7 +206,7 @@ fn dying() {
         let hiccup = fastrand::u64(500..3_000);
         plan.fault(&member, hiccup, fastrand::choice([Frozen, slowness()]).unwrap());
         plan.later(hiccup + fastrand::u64(100..4_000)).fault(&member, LASTING_FAULT, Frozen);
-        plan.ends_no_term().at_most("idle_in_vain", IDLE_BESIDE_SILENCE);
+        plan.ends_no_term().at_most(IdleInVain, IDLE_BESIDE_SILENCE);
     });
 }
 
@@ -206,6 +217,7 @@ fn hiccup() {
         let hiccup = up_to(2_800);
         plan.fault(ALL, hiccup, Frozen).fault(ALL, hiccup, SplitVote);
         plan.later(hiccup + fastrand::u64(300..1_500)).fault(&one(), LASTING_FAULT, Frozen).ends_no_term();
+        plan.at_most(IdleInVain, IDLE_AFTER_SLOW_ANSWERS);
     });
 }
 
@@ -222,14 +234,14 @@ fn series() {
             }
             plan.later(fastrand::u64(2_000..6_000));
         }
-        plan.ends_no_term().at_most("idle_in_vain", IDLE_BESIDE_SILENT_WATCH);
+        plan.ends_no_term().at_most(IdleInVain, IDLE_BESIDE_SILENT_WATCH);
     });
 }
 
 #[test]
 fn loss() {
     simulate(|plan| {
-        plan.fault(ALL, LASTING_FAULT, Loss(fastrand::u8(1..=10))).ends_no_term();
+        plan.any_size().fault(ALL, LASTING_FAULT, Loss(fastrand::u8(1..=10))).ends_no_term();
     });
 }
 
@@ -243,37 +255,40 @@ fn far() {
 #[test]
 fn slow_member() {
     simulate(|plan| {
-        plan.fault(&one(), LASTING_FAULT, slowness()).ends_no_term();
+        plan.fault(&one(), LASTING_FAULT, slowness()).ends_no_term().at_most(IdleInVain, IDLE_AFTER_SLOW_ANSWERS);
     });
 }
 
 #[test]
 fn latency() {
     simulate(|plan| {
-        plan.fault(ALL, LASTING_FAULT, delay(1)).costs_no_lease();
+        plan.any_size().fault(ALL, LASTING_FAULT, delay(1)).costs_no_lease();
     });
 }
 
 #[test]
 fn uneven() {
     simulate(|plan| {
-        plan.fault(ALL, LASTING_FAULT, delay(50)).costs_no_lease();
+        plan.any_size().fault(ALL, LASTING_FAULT, delay(50)).costs_no_lease();
     });
 }
 
 #[test]
 fn slow() {
     simulate(|plan| {
-        plan.fault(ALL, LASTING_FAULT, slowness()).ends_no_term();
+        plan.any_size().fault(ALL, LASTING_FAULT, slowness()).ends_no_term();
     });
 }
 
 #[test]
 fn overload() {
     simulate(|plan| {
-        plan.fault(ALL, LASTING_FAULT, Overloaded(fastrand::u64(100..500))).ends_no_term().at_most("copies", 0);
+        plan.any_size()
+            .fault(ALL, LASTING_FAULT, Overloaded(fastrand::u64(100..500)))
+            .ends_no_term()
+            .at_most(Copies, 0);
         // With its backlog it lasts for more than a minute, in which a new replica tries to open again and again.
-        plan.at_most("dials", 250);
+        plan.at_most(Dials, 250);
     });
 }
 
@@ -281,6 +296,7 @@ fn overload() {
 #[test]
 fn outage() {
     simulate(|plan| {
+        plan.any_size();
         let lasts = up_to(7_300);
         match fastrand::choice([Loss(100), Frozen, Killed]).unwrap() {
             Killed => crash(plan, ALL, lasts),
@@ -297,7 +313,7 @@ fn long_outage() {
         plan.service.load = Load::Idle;
         plan.deploys_after = None;
         let each_second = if plan.service.route == Route::Balancer { 6 } else { 4 };
-        plan.fault(&two(), 60_000, Killed).at_most("requests", 3 * 60 * each_second + 200);
+        plan.fault(&two(), 60_000, Killed).at_most(Requests, 3 * 60 * each_second + 200);
     });
 }
 
@@ -322,10 +338,87 @@ fn short_ttl() {
 fn cut() {
     simulate(|plan| {
         plan.fault(ALL, fastrand::u64(5_000..25_000), Cut(fastrand::usize(..3)));
-        plan.at_most("no_leader", 11_000).at_most("no_holder", 11_000);
+        plan.at_most(NoLeader, 11_000).at_most(NoHolder, 11_000);
     });
 }
 
+/// One member gets no requests, or its replies get lost.
+#[test]
+fn one_way() {
+    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Blocked(direction())), IDLE_BESIDE_SILENCE));
+}
+
+/// etcd renews at once, and its replies come late. Then it gets no more requests.
+#[test]
+fn late_replies() {
+    simulate(|plan| {
+        plan.any_size().fault(ALL, LASTING_FAULT, Delayed(FromEtcd, up_to(4_000)));
+        plan.later(fastrand::u64(6_000..10_000)).fault(ALL, 15_000, Blocked(ToEtcd));
+    });
+}
+
+/// etcd applies fenced writes, and the connections end before the replies.
+#[test]
+fn lost_replies() {
+    simulate(|plan| {
+        plan.any_size().service.load = Load::Busy;
+        for _ in 0..4 {
+            plan.fault(ALL, 2_000, Blocked(FromEtcd)).later(2_000).fault(ALL, 1, Reset).later(4_000);
+        }
+        plan.ends_no_term();
+    });
+}
+
+/// Fenced writes are on their way for longer than their hold lasts.
+#[test]
+fn late_writes() {
+    simulate(|plan| {
+        plan.any_size().service.load = Load::Busy;
+        plan.deploys_after = Some(2_000);
+        plan.fault(ALL, 2_000, Slow { least: 6_500, most: 6_900 });
+    });
+}
+
+/// The sessions open while one direction is slow or blocked.
+#[test]
+fn opening() {
+    simulate(|plan| {
+        plan.any_size().at = fastrand::u64(..6 * plan.round_trip);
+        let fault = fastrand::choice([Blocked(direction()), Delayed(direction(), up_to(1_500))]).unwrap();
+        plan.fault(ALL, up_to(12_000), fault);
+    });
+}
+
+/// A plain client asks for its first lease again before the reply has come.
+#[test]
+fn repeated_grant() {
+    simulate(|plan| {
+        plan.service.route = Route::PlainClient;
+        plan.service.has_password = false;
+        plan.replicas = 12;
+        plan.service.load = Load::Idle;
+        plan.at = 0;
+        plan.later(plan.round_trip).fault(&two(), 3_000, Delayed(FromEtcd, 1_000));
+    });
+}
+
+/// Answers come late on new streams, and renew nothing. A plain client then asks for the time to live.
+fn without_renewals(plan: &mut Plan) -> &mut Plan {
+    plan.service.route = Route::PlainClient;
+    plan.fault(ALL, 12_000, Unrenewed).fault(ALL, 12_000, Delayed(FromEtcd, 1_200)).fault(ALL, 1, Reset)
+}
+
+#[test]
+fn unrenewed() {
+    simulate(|plan| _ = without_renewals(plan));
+}
+
+#[test]
+fn demoted() {
+    simulate(|plan| _ = without_renewals(plan).fault(ALL, 12_000, Demoted));
+}
+
+/// Renewals wait behind the download, so the session needs another member.
 #[test]
 fn download() {
     simulate(|plan| {
@@ -340,18 +433,20 @@ fn plain_client() {
     simulate(|plan| {
         plan.service.route = Route::PlainClient;
         plan.fault(&one(), LASTING_FAULT, fastrand::choice([Killed, Frozen]).unwrap());
+        plan.at_most(LeasesLost, 0).at_most(Jeopardy, 0).at_most(FailedReads, 0).at_most(FailedTries, 0);
     });
 }
 
 #[test]
 fn chaos() {
     simulate(|plan| {
+        plan.any_size();
         for _ in 0..fastrand::u8(2..10) {
             let members = fastrand::choice([&one()[..], &one(), &two(), ALL]).unwrap().to_vec();
             let (lasts, fault) = any_fault(25_000);
             plan.fault(&members, lasts, fault).later(fastrand::u64(..10_000));
         }
-        plan.at_most("idle_in_vain", 23_000).at_most("dials", 1_000).at_most("requests", 10_000);
+        plan.at_most(IdleInVain, 23_000).at_most(Dials, 1_000).at_most(Requests, 10_000);
     });
 }
 
@@ -362,7 +457,7 @@ fn chaos() {
 fn fleet_logins() {
     simulate(|plan| {
         plan.service.has_password = true;
-        crash(fleet(plan), ALL, up_to(2_000)).at_most("logins", 2 * FLEET as u64 + 2);
+        crash(fleet(plan), ALL, up_to(2_000)).at_most(Logins, 2 * FLEET as u64 + 2);
     });
 }
 
@@ -371,7 +466,7 @@ fn fleet_logins() {
 #[ignore = "long"]
 fn fleet_overload() {
     simulate(|plan| {
-        fleet(plan).fault(ALL, 20_000, Overloaded(fastrand::u64(15..60))).at_most("copies", 0);
+        fleet(plan).fault(ALL, 20_000, Overloaded(fastrand::u64(15..60))).at_most(Copies, 0);
         plan.service.load = Load::Busy;
     });
 }
@@ -382,6 +477,6 @@ fn fleet_overload() {
 fn fleet_election() {
     simulate(|plan| {
         fleet(plan).fault(ALL, 10_000, Overloaded(2)).fault(&[0], 10_000, fastrand::choice([Killed, Frozen]).unwrap());
-        plan.at_most("jeopardy", 0).at_most("dials", 6 * FLEET as u64);
+        plan.at_most(Jeopardy, 0).at_most(Dials, 6 * FLEET as u64);
     });
 }

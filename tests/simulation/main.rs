@@ -1,11 +1,11 @@
-//! Simulates the whole library, with tonic and h2, against three members of etcd, on tokio's paused clock.
+//! Simulates the whole library, with tonic and h2, against one or three members of etcd, on tokio's paused clock.
 //!
 //! Each test is a [family](families) of faults, and a seed chooses the details. Each seed has a process of its own, so that no
 //! static carries anything over, in Tenure or in tokio. `--nocapture` shows the figures.
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `TENURE_RUNS` | how many seeds each family gets: 1 |
+//! | `TENURE_RUNS` | how many seeds each family gets: 1. The fleets get a twentieth |
 //! | `TENURE_SEED` | the first of them: 1 |
 //! | `TENURE_REPLAY` | runs this seed of one family. It is the same run only on the same code |
 //! | `TENURE_LOG` | the level of the log in a replay. `trace` shows each request |
@@ -13,6 +13,7 @@
 
 mod cluster;
 mod families;
+mod figure;
 mod grpc;
 mod member;
 mod net;
@@ -20,6 +21,7 @@ mod plan;
 mod replica;
 mod run;
 mod system;
+mod truth;
 mod world;
 
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ use std::{env, fmt, panic, thread};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::{filter::Targets, prelude::*};
 
+use crate::figure::Figure;
 use crate::plan::Plan;
 use crate::world::{WORLD, figures, now};
 
@@ -40,10 +43,14 @@ fn setting(variable: &str) -> Option<u64> {
 
 /// Runs the family of the present test. `draw` adds its faults and bounds to a plan.
 fn simulate(draw: fn(&mut Plan)) {
-    match setting("TENURE_REPLAY") {
+    let thread = thread::current();
+    let test = thread.name().expect("the thread has the name of its test");
+    // With one seed for all, the short run would try only one route and one load.
+    let of_family = |seed| test.bytes().fold(seed, |seed: u64, byte| seed.wrapping_mul(31).wrapping_add(byte.into()));
+    match setting("TENURE_REPLAY").map(of_family) {
         // A new thread has drawn no random numbers yet.
         Some(seed) => thread::spawn(move || run_seed(draw, seed)).join().unwrap(),
-        None => run_family(thread::current().name().expect("the thread has the name of its test")),
+        None => run_family(test),
     }
 }
 
@@ -74,7 +81,8 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
         println!("hash: {:x}", WORLD.hash.lock().unwrap().finish());
         println!("figures: {}", serde_json::to_string(&*figures).unwrap());
         let broken = plan.bounds.iter().filter(|(name, most)| figures.get(*name) > Some(most));
-        let broken: Vec<_> = broken.map(|(name, most)| format!("{name} is {}, above {most}", figures[name])).collect();
+        let broken: Vec<_> =
+            broken.map(|(name, most)| format!("{name:?} is {}, above {most}", figures[name])).collect();
         assert!(broken.is_empty(), "{}", broken.join("; "));
     });
 }
@@ -82,18 +90,18 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
 /// Prints the mean and the largest value of each figure.
 fn run_family(test: &str) {
     let first = setting("TENURE_SEED").unwrap_or(1);
-    let runs = setting("TENURE_RUNS").unwrap_or(1);
-    let mut values = BTreeMap::<String, Vec<(u64, u64)>>::new();
+    let runs = setting("TENURE_RUNS").unwrap_or(1).div_ceil(if test.contains("::fleet_") { 20 } else { 1 });
+    let mut values = BTreeMap::<Figure, Vec<(u64, u64)>>::new();
     let mut failures = String::new();
     for seed in first..first + runs {
         let output = replay(test, seed);
-        let figures: BTreeMap<String, u64> =
+        let figures: BTreeMap<Figure, u64> =
             serde_json::from_str(printed(&output, "figures: ").unwrap_or("{}")).unwrap();
         for (name, value) in figures.into_iter().filter(|(_, value)| *value > 0) {
             values.entry(name).or_default().push((value, seed));
         }
         if !output.status.success() {
-            let command = format!("cargo test --test simulation -- --exact {test} --nocapture");
+            let command = format!("cargo test --test simulation -- --exact {test} --include-ignored --nocapture");
             let why = String::from_utf8_lossy(&output.stderr);
             failures += &format!("{why}\n    TENURE_REPLAY={seed} TENURE_LOG=debug {command}\n");
         }
@@ -101,10 +109,11 @@ fn run_family(test: &str) {
     for (name, values) in &values {
         let mean = values.iter().map(|(value, _)| *value as f64).sum::<f64>() / runs as f64;
         let (most, seed) = values.iter().max().unwrap();
+        let name = format!("{name:?}");
         println!("{test:26} {name:20} mean {mean:9.2}  most {most:6}  seed {seed}");
     }
     assert!(failures.is_empty(), "{failures}");
-    assert!(values.contains_key("requests"), "nothing has run");
+    assert!(values.contains_key(&Figure::Requests), "nothing has run");
 }
 
 fn replay(test: &str, seed: u64) -> Output {

@@ -19,9 +19,11 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, body::Body};
 
-use crate::cluster::{Cluster, Fault, Kind, MEMBERS};
+use crate::cluster::{Cluster, Fault, Kind};
+use crate::figure::Figure;
 use crate::grpc::{Messages, change_header, decode, encode};
 use crate::net::address;
+use crate::truth;
 use crate::world::{Millis, WORLD, count, look, now, sleep, sleep_some, until, within};
 
 /// etcd's own limit for a request.
@@ -64,7 +66,7 @@ impl Line {
 
     /// The headers leave with the first reply, as etcd's do.
     async fn respond(self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        count("requests");
+        count(Figure::Requests);
         let (replies, mut rest) = unbounded_channel();
         tokio::spawn(async move {
             let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
@@ -118,7 +120,7 @@ impl Line {
                 return self.watch(&path, messages, replies).await;
             }
             loop {
-                self.reply(replies, &self.call(Kind::Renewal, &path, messages.next().await?).await?);
+                self.reply(replies, &self.renew(&path, messages.next().await?).await?);
                 tracing::trace!("{self} has renewed");
             }
         };
@@ -147,22 +149,41 @@ impl Line {
         let is_health_check = message.len() < 12;
         if kind == Kind::Write && !is_health_check && earlier.is_some_and(|since| now() < since + COPY_THRESHOLD) {
             tracing::warn!("{self} sends a copy of {method}");
-            count("copies");
+            count(Figure::Copies);
         }
         let reply = match method {
             "MemberList" => Ok(self.member_list()),
             "Txn" if message.len() == 5 => ask_store(path, Body::new(Full::new(message))).await?.next().await,
             "Authenticate" => self.log_in().await,
+            "LeaseTimeToLive" if self.has(&Fault::Demoted) => {
+                let header = Some(PbResponseHeader::default());
+                Ok(encode(&PbLeaseTimeToLiveResponse { header, ttl: 9_223_372_036, ..Default::default() }))
+            }
             _ => self.call(kind, path, message).await,
         };
         WORLD.in_progress.lock().unwrap().remove(&request);
         reply
     }
 
+    fn has(self, fault: &Fault) -> bool {
+        look(|cluster| cluster.has(self.member, fault))
+    }
+
+    async fn renew(self, path: &str, message: Bytes) -> Result<Bytes, Status> {
+        // Afterwards, a deadline that is too late would be right.
+        truth::check_session(self.replica);
+        if !self.has(&Fault::Unrenewed) {
+            return self.call(Kind::Renewal, path, message).await;
+        }
+        let PbLeaseKeepAliveRequest { id } = decode(&message);
+        let ttl = WORLD.etcd.time_to_live(id).as_secs() as i64;
+        Ok(encode(&PbLeaseKeepAliveResponse { header: Some(PbResponseHeader::default()), id, ttl }))
+    }
+
     /// A token is the time of its login.
     async fn log_in(self) -> Result<Bytes, Status> {
         self.admit(Kind::Read).await?;
-        count("logins");
+        count(Figure::Logins);
         WORLD.passwords.work(fastrand::u64(60..100)).await;
         self.admit(Kind::Write).await?;
         Ok(encode(&PbAuthenticateResponse { header: Some(PbResponseHeader::default()), token: now().to_string() }))
@@ -203,7 +224,7 @@ impl Line {
 
     /// The way through Raft. What was sent to a leader that has failed is lost.
     async fn agree(self, kind: Kind) -> Result<(), Status> {
-        if kind == Kind::Write && look(|cluster| cluster.has(self.member, &Fault::LosesWrites)) {
+        if kind == Kind::Write && self.has(&Fault::LosesWrites) {
             return pending().await;
         }
         let term = look(|cluster| cluster.term);
@@ -284,7 +305,7 @@ impl Line {
             PbMember { id: member as u64 + 1, client_ur_ls, ..Default::default() }
         };
         let header = PbResponseHeader { cluster_id: 1, ..Default::default() };
-        encode(&PbMemberListResponse { header: Some(header), members: (0..MEMBERS).map(member).collect() })
+        encode(&PbMemberListResponse { header: Some(header), members: look(Cluster::all).map(member).collect() })
     }
 }
 

@@ -9,7 +9,8 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc::unbounded_channel;
 
-use crate::cluster::{Fault, MEMBERS};
+use crate::cluster::{Cluster, Direction, Fault};
+use crate::figure::Figure;
 use crate::member::Line;
 use crate::world::{Millis, WORLD, count, figures, look, now, peak, sleep, sleep_until, until};
 
@@ -23,10 +24,10 @@ pub(crate) fn address(replica: usize, member: usize) -> SocketAddr {
 
 pub(crate) fn dial(at: SocketAddr) -> BoxFuture<'static, io::Result<DuplexStream>> {
     let replica = usize::from(at.port() - 2_000);
-    let listening: Vec<_> = (0..MEMBERS).filter(|member| listens(*member)).collect();
-    let named = (0..MEMBERS).find(|member| address(replica, *member) == at);
+    let listening: Vec<_> = look(Cluster::all).filter(|member| listens(*member)).collect();
+    let named = look(Cluster::all).find(|member| address(replica, *member) == at);
     let member = named.or_else(|| fastrand::choice(listening)).unwrap_or(0);
-    connect(Line { replica, member, id: count("syns") }).boxed()
+    connect(Line { replica, member, id: count(Figure::Syns) }).boxed()
 }
 
 fn listens(member: usize) -> bool {
@@ -36,16 +37,16 @@ fn listens(member: usize) -> bool {
 async fn connect(line: Line) -> io::Result<DuplexStream> {
     let member = line.member;
     tracing::debug!("{line} dials");
-    get_through(line, 1_000).await;
-    sleep(one_way(member) + one_way(member)).await;
+    get_through(line, &[Direction::ToEtcd, Direction::FromEtcd], 1_000).await;
+    sleep(one_way(member, Direction::ToEtcd) + one_way(member, Direction::FromEtcd)).await;
     if !listens(member) {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
-    count("dials");
+    count(Figure::Dials);
     let (client, near) = duplex(1 << 20);
     let (server, far) = duplex(1 << 20);
     tokio::spawn(async move {
-        peak("connections", count("left_connections"));
+        peak(Figure::Connections, count(Figure::LeftConnections));
         let (mut from_client, to_client) = split(near);
         let (mut from_server, to_server) = split(far);
         let serving = async {
@@ -56,32 +57,32 @@ async fn connect(line: Line) -> io::Result<DuplexStream> {
             biased;
             () = until(|cluster| cluster.has(member, &Fault::Killed) || cluster.has(member, &Fault::Reset)) => false,
             () = until(|cluster| cluster.has(member, &Fault::Forgotten)) => true,
-            () = carry(line, &mut from_client, to_server) => false,
+            () = carry(line, Direction::ToEtcd, &mut from_client, to_server) => false,
             () = serving => false,
-            () = carry(line, &mut from_server, to_client) => false,
+            () = carry(line, Direction::FromEtcd, &mut from_server, to_client) => false,
         };
         if is_forgotten {
             let _ = from_client.read_to_end(&mut Vec::new()).await;
         }
         tracing::debug!("{line} is closed");
-        figures().entry("left_connections").and_modify(|open| *open -= 1);
+        figures().entry(Figure::LeftConnections).and_modify(|open| *open -= 1);
     });
     Ok(client)
 }
 
-async fn carry(line: Line, from: &mut ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+async fn carry(line: Line, direction: Direction, from: &mut ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
     let (sender, mut under_way) = unbounded_channel();
     let send = async move {
         let mut buffer = vec![0; 4_096];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             (now(), line.id, &buffer[..length]).hash(&mut *WORLD.hash.lock().unwrap());
-            let _ = sender.send((now() + one_way(line.member), buffer[..length].to_vec()));
+            let _ = sender.send((now() + one_way(line.member, direction), buffer[..length].to_vec()));
         }
     };
     let deliver = async {
         while let Some((arrives, bytes)) = under_way.recv().await {
             sleep_until(arrives).await;
-            get_through(line, 200).await;
+            get_through(line, &[direction], 200).await;
             let rate = |fault: &Fault| if let Fault::Narrow(rate) = *fault { Some(rate) } else { None };
             sleep(look(|cluster| cluster.find(line.member, rate)).map_or(0, |rate| bytes.len() as u64 / rate)).await;
             until(|cluster| !cluster.has(line.member, &Fault::Frozen)).await;
@@ -93,15 +94,27 @@ async fn carry(line: Line, from: &mut ReadHalf<DuplexStream>, mut to: WriteHalf<
     tokio::join!(send, deliver);
 }
 
-async fn get_through(Line { replica, member, .. }: Line, mut pause: Millis) {
-    let loses = |fault: &Fault| matches!(fault, Fault::Loss(share) if fastrand::u8(..100) < *share).then_some(());
-    while look(|cluster| cluster.has(member, &Fault::Cut(replica)) || cluster.find(member, loses).is_some()) {
+async fn get_through(line: Line, directions: &[Direction], mut pause: Millis) {
+    let loses = |fault: &Fault| match fault {
+        Fault::Cut(replica) => *replica == line.replica,
+        Fault::Blocked(direction) => directions.contains(direction),
+        Fault::Loss(share) => fastrand::u8(..100) < *share,
+        _ => false,
+    };
+    while look(|cluster| cluster.members[line.member].faults.iter().any(loses)) {
         sleep(pause).await;
         pause = (2 * pause).min(30_000);
     }
 }
 
-fn one_way(member: usize) -> Millis {
+fn one_way(member: usize, direction: Direction) -> Millis {
     let latency = |fault: &Fault| if let Fault::Latency { least, most } = *fault { Some(least..=most) } else { None };
-    fastrand::u64(look(|cluster| cluster.find(member, latency)).unwrap_or(2..=4)) / 2
+    let delay = |fault: &Fault| match *fault {
+        Fault::Delayed(delayed, by) if delayed == direction => Some(by),
+        _ => None,
+    };
+    look(|cluster| {
+        let round_trip = cluster.find(member, latency).unwrap_or(cluster.round_trip..=cluster.round_trip + 2);
+        fastrand::u64(round_trip) / 2 + cluster.find(member, delay).unwrap_or(0)
+    })
 }

@@ -2,23 +2,32 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::Fault;
+use crate::cluster::{Fault, MEMBERS};
+use crate::figure::Figure::{self, *};
 use crate::world::Millis;
 
 /// These figures are 0 whatever happens.
-const NEVER: [&str; 11] = [
-    "two_holders",
-    "token_order",
-    "gave_up",
-    "over_limit",
-    "not_recovered",
-    "stale_observer",
-    "left_keys",
-    "left_leases",
-    "left_watches",
-    "left_connections",
-    "left_tasks",
+const NEVER: [Figure; 16] = [
+    TwoHolders,
+    TokenOrder,
+    LateDeadline,
+    DoubledWrites,
+    UnfencedWrites,
+    MisreportedWrites,
+    MissedEvents,
+    GaveUp,
+    OverLimit,
+    NotRecovered,
+    StaleObserver,
+    LeftKeys,
+    LeftLeases,
+    LeftWatches,
+    LeftConnections,
+    LeftTasks,
 ];
+
+/// A session notices silent watches when its own tests itself, after a TTL. Then it has to find the member dead.
+const LONGEST_WATCH_LAG: Millis = 15_000;
 
 /// How the replicas know of etcd.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,6 +71,9 @@ pub(crate) struct Event {
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) service: Service,
+    pub(crate) members: usize,
+    /// The least time for a round trip between a replica and a member.
+    pub(crate) round_trip: Millis,
     pub(crate) replicas: usize,
     /// So long after the beginning of some fault, the leader shuts down, and a new process starts in its place.
     pub(crate) deploys_after: Option<Millis>,
@@ -69,7 +81,7 @@ pub(crate) struct Plan {
     /// When the faults begin that are added from now on.
     pub(crate) at: Millis,
     /// The largest value that each of these figures may have.
-    pub(crate) bounds: BTreeMap<&'static str, u64>,
+    pub(crate) bounds: BTreeMap<Figure, u64>,
 }
 
 impl Plan {
@@ -83,6 +95,8 @@ impl Plan {
         };
         Self {
             service,
+            members: MEMBERS,
+            round_trip: fastrand::choice([2, 2, 10, 30]).unwrap(),
             replicas: 3,
             deploys_after: fastrand::bool().then(|| fastrand::u64(..10_000) >> fastrand::u8(..4)),
             events: Vec::new(),
@@ -91,8 +105,15 @@ impl Plan {
         }
     }
 
+    /// Gives a third of the runs a cluster of one member. Call it before the faults are added.
+    pub(crate) fn any_size(&mut self) -> &mut Self {
+        self.members = fastrand::choice([1, MEMBERS, MEMBERS]).unwrap();
+        self
+    }
+
     pub(crate) fn fault(&mut self, members: &[usize], lasts: Millis, fault: Fault) -> &mut Self {
-        self.events.push(Event { at: self.at, lasts, members: members.to_vec(), fault });
+        let members = members.iter().copied().filter(|member| *member < self.members).collect();
+        self.events.push(Event { at: self.at, lasts, members, fault });
         self
     }
 
@@ -101,21 +122,21 @@ impl Plan {
         self
     }
 
-    pub(crate) fn at_most(&mut self, figure: &'static str, most: u64) -> &mut Self {
+    pub(crate) fn at_most(&mut self, figure: Figure, most: u64) -> &mut Self {
         self.bounds.insert(figure, most);
         self
     }
 
     pub(crate) fn costs_no_lease(&mut self) -> &mut Self {
-        self.at_most("leases_lost", 0).at_most("dials", 150).at_most("requests", 2_000)
+        self.at_most(LeasesLost, 0).at_most(Dials, 150).at_most(Requests, 2_000)
     }
 
     pub(crate) fn ends_no_term(&mut self) -> &mut Self {
-        self.costs_no_lease().at_most("jeopardy", 0).at_most("terms_lost", 0)
+        self.costs_no_lease().at_most(Jeopardy, 0).at_most(TermsLost, 0)
     }
 
     /// The user's streams end if their member is dead, and stay if it is well.
     pub(crate) fn spares_the_user(&mut self) -> &mut Self {
-        self.at_most("well_streams_ended", 0).at_most("user_leases_lost", 0)
+        self.at_most(WellStreamsEnded, 0).at_most(UserLeasesLost, 0).at_most(WatchLag, LONGEST_WATCH_LAG)
     }
 }

@@ -1,5 +1,6 @@
 //! A service as the manual tells users to write it, and the record of who holds what.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -7,15 +8,17 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
-use tenure::etcd_client::{Channel, Client, Error, LeaseGrantOptions, ResponseHeader, Txn, TxnOp};
+use tenure::etcd_client::{Channel, Client, Error, LeaseGrantOptions, ResponseHeader, WatchStream};
 use tenure::{FencingToken, Health, Leadership, Observation, Session, SessionBuilder};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Endpoint;
 use tower::{ServiceExt, service_fn, util::BoxCloneSyncService};
 
-use crate::cluster::{Fault, MEMBERS};
+use crate::cluster::{Cluster, Fault};
+use crate::figure::Figure;
 use crate::net::{BALANCER, address, dial};
 use crate::plan::{Load, Route, Service};
+use crate::truth::{self, OpenWatch, SESSIONS, WATCHED_KEY};
 use crate::world::{Millis, WORLD, count, look, now, peak, sleep, sleep_some};
 
 /// The ids of the leases that replicas keep beside their sessions.
@@ -27,13 +30,13 @@ pub(crate) struct Office {
     pub(crate) token: Option<FencingToken>,
     pub(crate) changed: Millis,
     /// The figure for the longest time without a holder.
-    vacancy: &'static str,
+    vacancy: Figure,
 }
 
 pub(crate) static LEADER: Mutex<Office> =
-    Mutex::new(Office { holder: None, token: None, changed: 0, vacancy: "no_leader" });
+    Mutex::new(Office { holder: None, token: None, changed: 0, vacancy: Figure::NoLeader });
 pub(crate) static MUTEX: Mutex<Office> =
-    Mutex::new(Office { holder: None, token: None, changed: 0, vacancy: "no_holder" });
+    Mutex::new(Office { holder: None, token: None, changed: 0, vacancy: Figure::NoHolder });
 
 /// Lives as long as the work does.
 struct Work(&'static Mutex<Office>, Option<CancellationToken>);
@@ -41,8 +44,8 @@ struct Work(&'static Mutex<Office>, Option<CancellationToken>);
 impl Work {
     fn begin(of: &'static Mutex<Office>, replica: usize, token: FencingToken, stop: Option<CancellationToken>) -> Self {
         let mut office = of.lock().unwrap();
-        peak("two_holders", office.holder.replace(replica).is_some().into());
-        peak("token_order", (office.token.replace(token) >= Some(token)).into());
+        peak(Figure::TwoHolders, office.holder.replace(replica).is_some().into());
+        peak(Figure::TokenOrder, (office.token.replace(token) >= Some(token)).into());
         peak(office.vacancy, now() - office.changed);
         office.changed = now();
         Self(of, stop)
@@ -55,7 +58,7 @@ impl Drop for Work {
         office.holder = None;
         office.changed = now();
         if self.1.as_ref().is_some_and(|stop| !stop.is_cancelled()) {
-            count("terms_lost");
+            count(Figure::TermsLost);
         }
     }
 }
@@ -75,11 +78,12 @@ impl Replica {
         let session = loop {
             match self.open().await {
                 Ok(session) => break session,
-                Err(error) => self.failed("failed_opens", &error),
+                Err(error) => self.failed(Figure::FailedOpens, &error),
             }
             sleep(1_000).await;
         };
-        peak("open", now() - begun);
+        peak(Figure::Open, now() - begun);
+        SESSIONS.lock().unwrap().insert(self.index, (session.clone(), self.service.ttl));
         let beside = async {
             tokio::join!(
                 self.watch_health(&session),
@@ -96,17 +100,18 @@ impl Replica {
         };
         let (led, stopped) = tokio::join!(leading, stopped);
         if let Err(error) = led.and(session.close().await) {
-            self.failed("gave_up", &error);
+            self.failed(Figure::GaveUp, &error);
         }
-        peak("shutdown", now() - stopped);
+        SESSIONS.lock().unwrap().remove(&self.index);
+        peak(Figure::Shutdown, now() - stopped);
     }
 
     fn is_busy(&self) -> bool {
         self.service.load == Load::Busy
     }
 
-    fn failed(&self, figure: &'static str, why: &dyn std::fmt::Debug) {
-        tracing::warn!("r{}: {figure}: {why:?}", self.index);
+    fn failed(&self, figure: Figure, why: &dyn std::fmt::Debug) {
+        tracing::warn!("r{}: {figure:?}: {why:?}", self.index);
         count(figure);
     }
 
@@ -116,9 +121,14 @@ impl Replica {
             options = options.with_user("user", "password");
         }
         let endpoint = |member| format!("http://{}", address(self.index, member));
+        let members = look(Cluster::all);
         let builder = match self.service.route {
-            Route::OneMember if self.index < MEMBERS => SessionBuilder::connect_with([endpoint(self.index)], options),
-            Route::AllMembers | Route::OneMember => SessionBuilder::connect_with([0, 1, 2].map(endpoint), options),
+            Route::OneMember if members.contains(&self.index) => {
+                SessionBuilder::connect_with([endpoint(self.index)], options)
+            }
+            Route::AllMembers | Route::OneMember => {
+                SessionBuilder::connect_with(members.map(endpoint).collect::<Vec<_>>(), options)
+            }
             Route::Balancer => SessionBuilder::connect_with([endpoint(BALANCER)], options),
             Route::PlainClient => {
                 let channels = [0, 1, 2].map(|member| {
@@ -131,7 +141,12 @@ impl Replica {
                         .keep_alive_timeout(Duration::from_secs(6))
                         .connect_with_connector_lazy(service_fn(move |_| dial(at).map_ok(TokioIo::new)))
                 });
-                let any = move |request| channels[fastrand::usize(..MEMBERS)].clone().oneshot(request).err_into();
+                let chosen = Arc::new(Mutex::new(BTreeMap::new()));
+                let any = move |request: http::Request<_>| {
+                    let mut chosen = chosen.lock().unwrap();
+                    let member = choose_member(chosen.entry(request.uri().path().to_owned()).or_default());
+                    channels[member].clone().oneshot(request).err_into()
+                };
                 let channel = Channel::Custom(BoxCloneSyncService::new(service_fn(any)));
                 Session::builder(Client::from_channel(channel, Some(options)).await?)
             }
@@ -142,10 +157,14 @@ impl Replica {
     async fn lead(&self, term: Arc<Leadership>) {
         tracing::info!("r{} leads", self.index);
         let _work = Work::begin(&LEADER, self.index, term.token(), Some(self.stop.clone()));
+        truth::check_guard_during(&term, self.service.ttl, self.write(&term)).await;
+    }
+
+    async fn write(&self, term: &Leadership) {
         while self.is_busy() {
             sleep_some(500..=1_500).await;
-            if let Err(error) = term.txn(Txn::new().and_then([TxnOp::put("data", now().to_string(), None)])).await {
-                self.failed("failed_writes", &error);
+            if let Err(error) = truth::write(term).await {
+                self.failed(Figure::FailedWrites, &error);
             }
         }
         pending().await
@@ -156,8 +175,8 @@ impl Replica {
         while health.changed().await.is_ok() {
             match &*health.borrow() {
                 Health::Safe => {}
-                Health::Lost(loss) => self.failed("leases_lost", loss),
-                jeopardy => self.failed("jeopardy", jeopardy),
+                Health::Lost(loss) => self.failed(Figure::LeasesLost, loss),
+                jeopardy => self.failed(Figure::Jeopardy, jeopardy),
             }
         }
     }
@@ -173,21 +192,21 @@ impl Replica {
             let token = if let Observation::Leader(leader) = observation { Some(leader.token()) } else { None };
             *self.observed.lock().unwrap() = token;
         }
-        self.failed("gave_up", &"the observer has ended");
+        self.failed(Figure::GaveUp, &"the observer has ended");
     }
 
     async fn lock(&self, session: &Session) {
         while self.is_busy() {
             let guard = match session.mutex("mutex").lock().await {
                 Ok(guard) => guard,
-                Err(error) => return self.failed("gave_up", &error),
+                Err(error) => return self.failed(Figure::GaveUp, &error),
             };
             let work = async {
                 let _work = Work::begin(&MUTEX, self.index, guard.token(), None);
                 // Now and then for longer than a lease lasts.
                 sleep_some(if fastrand::u8(..20) == 0 { 12_000..=14_000 } else { 10..=1_500 }).await;
             };
-            let _ = guard.run(work).await;
+            let _ = guard.run(truth::check_guard_during(&guard, self.service.ttl, work)).await;
         }
     }
 
@@ -208,15 +227,25 @@ impl Replica {
 
     async fn keep_watch(&self, mut client: Client) {
         loop {
-            if let Ok(mut watch) = client.watch("settings", None).await
+            if let Ok(mut watch) = client.watch(WATCHED_KEY, None).await
                 && let Ok(Some(created)) = watch.message().await
                 && !created.canceled()
-                && let Err(error) = watch.message().await
+                && let Err(error) = self.read_events(watch, created.header().unwrap().revision()).await
             {
                 self.stream_ended(created.header(), &error);
             }
             sleep(500).await;
         }
+    }
+
+    async fn read_events(&self, mut watch: WatchStream, created_at: i64) -> Result<(), Error> {
+        let open = OpenWatch::new(self.index, created_at);
+        while let Some(response) = watch.message().await? {
+            for event in response.events() {
+                open.hear(event.kv().unwrap().mod_revision());
+            }
+        }
+        Ok(())
     }
 
     async fn keep_lease(&self, mut client: Client) {
@@ -238,7 +267,7 @@ impl Replica {
             };
             match renewing.await {
                 Ok(()) => {}
-                Err(Error::LeaseKeepAliveError(why)) => return self.failed("user_leases_lost", &why),
+                Err(Error::LeaseKeepAliveError(why)) => return self.failed(Figure::UserLeasesLost, &why),
                 Err(error) => self.stream_ended(header.as_ref(), &error),
             }
             sleep(100).await;
@@ -251,7 +280,7 @@ impl Replica {
         if error.to_string().contains("another one takes over") {
             let faults = look(|cluster| cluster.members[member].faults.clone());
             let is_well = faults.iter().all(|fault| matches!(fault, Fault::Narrow(_)));
-            self.failed(if is_well { "well_streams_ended" } else { "ill_streams_ended" }, error);
+            self.failed(if is_well { Figure::WellStreamsEnded } else { Figure::IllStreamsEnded }, error);
         }
     }
 
@@ -261,15 +290,24 @@ impl Replica {
             sleep_some(1_000..=5_000).await;
             let begun = now();
             let tried = session.mutex(format!("own{}", self.index)).try_lock_for(Duration::from_secs(3)).await;
-            peak("over_limit", (now() - begun).saturating_sub(3_010));
+            peak(Figure::OverLimit, (now() - begun).saturating_sub(3_010));
             match tried.map(|guard| guard.is_some()) {
                 Ok(true) => {}
-                other => self.failed("failed_tries", &other),
+                other => self.failed(Figure::FailedTries, &other),
             }
             sleep_some(0..=2_000).await;
             if let Err(error) = session.election("leader").leader().await {
-                self.failed("failed_reads", &error);
+                self.failed(Figure::FailedReads, &error);
             }
         }
     }
+}
+
+/// Chooses by chance, but not the member that got both of the last two `earlier` requests. Unlimited bad luck would
+/// break any bound.
+fn choose_member(earlier: &mut Vec<usize>) -> usize {
+    let others: Vec<_> = look(Cluster::all).filter(|member| !earlier.ends_with(&[*member; 2])).collect();
+    let member = fastrand::choice(others).unwrap();
+    earlier.push(member);
+    member
 }

@@ -6,8 +6,10 @@ use tenure::testing::FakeEtcd;
 use tokio::runtime::Handle;
 
 use crate::cluster::{Cluster, change, tick};
+use crate::figure::Figure;
 use crate::plan::{Event, Load, Plan};
 use crate::replica::{LEADER, MUTEX, Replica, USER_LEASES};
+use crate::truth::{self, FENCED_KEY, WATCHED_KEY};
 use crate::world::{Millis, WORLD, look, now, peak, sleep, sleep_until, within};
 
 /// So long after the last fault, all is as if there had been none.
@@ -15,7 +17,7 @@ const RECOVERY: Millis = 25_000;
 
 pub(crate) async fn run(plan: &Plan) {
     FakeEtcd::dial_with(crate::net::dial);
-    change(|cluster| cluster.leader = Some(0));
+    change(|cluster| *cluster = Cluster::new(plan.members, plan.round_trip));
     tokio::spawn(tick());
     let mut store = WORLD.etcd.client().await.unwrap();
     let tasks = || Handle::current().metrics().num_alive_tasks() as u64;
@@ -39,46 +41,57 @@ pub(crate) async fn run(plan: &Plan) {
         replicas[leader].0.stop.cancel();
         replicas.push(start(replicas.len()));
     };
-    let watching = tokio::spawn(watch_vacancies(plan.service.load));
+    let watching = tokio::spawn(measure_waits(plan.service.load));
+    let changing = tokio::spawn(truth::change_watched_key(store.clone()));
     tokio::join!(deploying, join_all(plan.events.iter().map(inflict)));
     // An overload lasts until its backlog is worked off.
     WORLD.capacity.work(0).await;
     sleep(RECOVERY).await;
     watching.abort();
+    changing.abort();
 
+    peak(Figure::MissedEvents, truth::oldest_unseen_change().is_some_and(|written| written + 1_000 < now()).into());
     let token = LEADER.lock().unwrap().token;
-    peak("not_recovered", LEADER.lock().unwrap().holder.is_none().into());
-    peak("not_recovered", (is_busy && now() - MUTEX.lock().unwrap().changed > 15_000).into());
+    peak(Figure::NotRecovered, LEADER.lock().unwrap().holder.is_none().into());
+    peak(Figure::NotRecovered, (is_busy && now() - MUTEX.lock().unwrap().changed > 15_000).into());
     let running: Vec<_> = replicas.iter().map(|(replica, _)| replica).filter(|it| !it.stop.is_cancelled()).collect();
     let candidates = store.get("leader/", Some(GetOptions::new().with_prefix())).await.unwrap().kvs().len();
-    peak("not_recovered", (candidates != running.len()).into());
+    peak(Figure::NotRecovered, (candidates != running.len()).into());
     for replica in running {
-        peak("stale_observer", (*replica.observed.lock().unwrap() != token).into());
+        peak(Figure::StaleObserver, (*replica.observed.lock().unwrap() != token).into());
         replica.stop.cancel();
     }
     tracing::info!("all shut down");
     within(RECOVERY, join_all(replicas.into_iter().map(|(_, task)| task))).await;
     let keys = store.get("", Some(GetOptions::new().with_all_keys())).await.unwrap();
-    peak("left_keys", keys.kvs().iter().filter(|kv| kv.key() != b"data").count() as u64);
+    peak(
+        Figure::LeftKeys,
+        keys.kvs().iter().filter(|kv| !["data", FENCED_KEY, WATCHED_KEY].contains(&kv.key_str().unwrap())).count()
+            as u64,
+    );
     let leases = store.leases().await.unwrap();
-    peak("left_leases", leases.leases().iter().filter(|lease| !USER_LEASES.contains(&lease.id())).count() as u64);
+    peak(Figure::LeftLeases, leases.leases().iter().filter(|lease| !USER_LEASES.contains(&lease.id())).count() as u64);
     sleep(RECOVERY).await;
-    peak("left_watches", WORLD.etcd.watches() as u64);
-    peak("left_tasks", tasks() - own_tasks);
+    peak(Figure::LeftWatches, WORLD.etcd.watches() as u64);
+    peak(Figure::LeftTasks, tasks() - own_tasks);
+    truth::check_writes(&mut store).await;
 }
 
-/// "Somebody leads": measures for how long no work runs under a name although etcd serves.
-async fn watch_vacancies(load: Load) {
+/// Measures for how long no work runs under a name, and a watch lacks an event, although etcd serves.
+async fn measure_waits(load: Load) {
     let mut serves_since = 0;
     loop {
         sleep(100).await;
         if !look(Cluster::serves) {
             serves_since = now();
         }
+        if let Some(written) = truth::oldest_unseen_change() {
+            peak(Figure::WatchLag, now() - written.max(serves_since));
+        }
         for office in [&LEADER].into_iter().chain((load == Load::Busy).then_some(&MUTEX)) {
             let office = office.lock().unwrap();
             if office.holder.is_none() {
-                peak("idle_in_vain", now() - office.changed.max(serves_since));
+                peak(Figure::IdleInVain, now() - office.changed.max(serves_since));
             }
         }
     }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::cluster::Cluster;
+use crate::figure::Figure;
 
 /// All times are milliseconds.
 pub(crate) type Millis = u64;
@@ -29,7 +30,7 @@ pub(crate) struct World {
     pub(crate) capacity: Processor,
     /// When each request of each replica arrived that has no reply yet.
     pub(crate) in_progress: Mutex<BTreeMap<(usize, Bytes), Millis>>,
-    figures: Mutex<BTreeMap<&'static str, u64>>,
+    figures: Mutex<BTreeMap<Figure, u64>>,
     begun: Instant,
 }
 
@@ -54,7 +55,7 @@ impl Processor {
     pub(crate) async fn work(&self, takes: Millis) {
         let done = self.free_at.load(Relaxed).max(now()) + takes;
         self.free_at.store(done, Relaxed);
-        peak("backlog", done - now());
+        peak(Figure::Backlog, done - now());
         sleep_until(done).await;
     }
 }
@@ -89,15 +90,15 @@ pub(crate) async fn until(holds: impl FnMut(&Cluster) -> bool) {
     let _ = WORLD.cluster.subscribe().wait_for(holds).await;
 }
 
-pub(crate) fn figures() -> MutexGuard<'static, BTreeMap<&'static str, u64>> {
+pub(crate) fn figures() -> MutexGuard<'static, BTreeMap<Figure, u64>> {
     WORLD.figures.lock().unwrap()
 }
 
-pub(crate) fn count(figure: &'static str) -> u64 {
+pub(crate) fn count(figure: Figure) -> u64 {
     *figures().entry(figure).and_modify(|count| *count += 1).or_insert(1)
 }
 
 /// Keeps the largest value.
-pub(crate) fn peak(figure: &'static str, value: u64) {
+pub(crate) fn peak(figure: Figure, value: u64) {
     figures().entry(figure).and_modify(|most| *most = value.max(*most)).or_insert(value);
 }

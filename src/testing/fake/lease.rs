@@ -23,7 +23,7 @@ const NEW_LEADER_EXTENSION: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(crate) struct FakeLease {
     pub(crate) ttl: i64,
-    expires: Time,
+    pub(super) expires: Time,
     /// The revisions of the store between which it lived, so that it can be restored with a snapshot.
     granted: Revision,
     ended: Option<Revision>,

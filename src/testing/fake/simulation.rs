@@ -1,11 +1,14 @@
 //! What the simulation in `tests/simulation` needs of the crate. This is no part of the interface.
 
+use std::time::Duration;
+
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http::{Request, Response};
 use tonic::body::Body;
 
 use super::network::FakeLine;
 use super::{FakeEtcd, service};
+use crate::session::Session;
 use crate::transport::pipes::{DIALLER, Dialler};
 
 impl FakeEtcd {
@@ -27,5 +30,19 @@ impl FakeEtcd {
     #[doc(hidden)]
     pub fn extend_leases(&self) {
         self.server.with(|model, now| model.leases.extend(now));
+    }
+
+    /// Returns the time until a lease expires, or zero if it has ended.
+    #[doc(hidden)]
+    pub fn time_to_live(&self, lease: i64) -> Duration {
+        self.server.with(|model, now| {
+            model.leases.get(lease).map_or(Duration::ZERO, |lease| lease.expires.saturating_sub(now))
+        })
+    }
+
+    /// Returns the time for which a session trusts its present lease.
+    #[doc(hidden)]
+    pub fn time_to_deadline(session: &Session) -> Duration {
+        session.core().remaining().unwrap_or_default()
     }
 }

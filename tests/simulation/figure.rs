@@ -1,0 +1,64 @@
+//! What a run counts and measures. Times are milliseconds.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Figure {
+    /// The work of two holders has overlapped.
+    TwoHolders,
+    /// A holder had no larger token than the one before.
+    TokenOrder,
+    /// By how many microseconds a deadline lay behind the moment at which etcd could expire the lease.
+    LateDeadline,
+    /// Fenced writes that etcd has applied more than once.
+    DoubledWrites,
+    /// Fenced writes that etcd has applied outside of their hold.
+    UnfencedWrites,
+    /// Fenced writes whose caller was told the wrong outcome.
+    MisreportedWrites,
+    /// A watch of the user's has neither got a write, nor ended.
+    MissedEvents,
+    /// Calls that should wait, and have failed.
+    GaveUp,
+    /// By how much a call has exceeded its limit.
+    OverLimit,
+    NotRecovered,
+    StaleObserver,
+    LeftKeys,
+    LeftLeases,
+    LeftWatches,
+    LeftConnections,
+    LeftTasks,
+    /// The longest time without a leader or holder while etcd serves.
+    IdleInVain,
+    NoLeader,
+    NoHolder,
+    /// The longest wait of a user's watch for an event while etcd serves.
+    WatchLag,
+    /// The longest time to open a session.
+    Open,
+    Shutdown,
+    Jeopardy,
+    LeasesLost,
+    TermsLost,
+    FailedOpens,
+    FailedReads,
+    FailedTries,
+    FailedWrites,
+    UserLeasesLost,
+    /// Streams of the user's that were ended on a member that is well.
+    WellStreamsEnded,
+    IllStreamsEnded,
+    /// Attempts to connect.
+    Syns,
+    /// Attempts that have got a connection.
+    Dials,
+    /// The most that were open at a time.
+    Connections,
+    Requests,
+    Logins,
+    /// Writes and logins that were sent again while etcd worked on them.
+    Copies,
+    /// The longest time that etcd was behind with its work.
+    Backlog,
+}
