@@ -7,7 +7,14 @@ use std::fmt;
 use std::ops::Add;
 use std::time::{Duration, SystemTime};
 
+#[cfg(unix)]
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Sleep, sleep};
+
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const CLOCK: ClockId = ClockId::Boottime;
+#[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
+const CLOCK: ClockId = ClockId::Monotonic;
 
 /// How often the clock is checked, because timers stop while the machine sleeps.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -23,16 +30,15 @@ impl Moment {
         if let Some(now) = paused() {
             return now;
         }
+        #[cfg(test)]
+        if let Some(slept) = tests::SLEPT.get() {
+            return Self::of_system() + slept;
+        }
         Self::of_system()
     }
 
     #[cfg(unix)]
     fn of_system() -> Self {
-        use rustix::time::{ClockId, clock_gettime};
-        #[cfg(any(target_os = "linux", target_os = "android"))]
-        const CLOCK: ClockId = ClockId::Boottime;
-        #[cfg(not(any(target_os = "linux", target_os = "android")))]
-        const CLOCK: ClockId = ClockId::Monotonic;
         let time = clock_gettime(CLOCK);
         let since = |t: i64| u64::try_from(t).expect("the clock counts from boot");
         Self(Duration::from_secs(since(time.tv_sec)) + Duration::from_nanos(since(time.tv_nsec)))
@@ -171,12 +177,25 @@ impl fmt::Debug for Deadline {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use std::cell::Cell;
     use std::time::Instant;
 
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3_600);
+
+    thread_local! {
+        /// For this thread, the machine has slept so long: the clock has gone on, and the timers have not.
+        pub(crate) static SLEPT: Cell<Option<Duration>> = const { Cell::new(None) };
+    }
+
+    /// Until a machine has slept, no reading tells this clock from the monotonic one.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn linux_has_the_clock_that_runs_during_sleep() {
+        assert_eq!(CLOCK, ClockId::Boottime);
+    }
 
     #[test]
     fn the_clock_keeps_pace_and_never_goes_back() {

@@ -220,4 +220,19 @@ mod tests {
         let reply = kv.get("key", None).await.unwrap();
         assert_eq!(reply.header().unwrap().revision(), 12);
     }
+
+    #[tokio::test]
+    async fn a_write_proves_a_rewind_without_being_repeated() {
+        let etcd = crate::testing::FakeEtcd::new();
+        let mut kv = Kv::new(etcd.client().await.unwrap().kv_client());
+        let snapshot = etcd.revision();
+        for _ in 0..5 {
+            kv.put("key", "", None).await.unwrap();
+        }
+        let epoch = kv.epoch();
+        etcd.rewind(snapshot);
+        kv.txn(Txn::new().and_then([etcd_client::TxnOp::put("key", "", None)])).await.unwrap();
+        assert_eq!(etcd.revision(), snapshot + 1);
+        assert!(epoch.is_over());
+    }
 }

@@ -319,4 +319,9 @@ mod tests {
             assert_eq!(verdict(&error), expected, "{error}");
         }
     }
+
+    #[test]
+    fn a_request_that_was_abandoned_may_take_effect() {
+        assert_eq!(judged(abandoned()), (Unknown, false));
+    }
 }

@@ -92,3 +92,20 @@ impl LastHold {
         Some(Guard { hold, session: session.clone(), left: AtomicBool::new(false) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::testing::FakeEtcd;
+
+    /// The last guard is dropped on another thread, and has not released yet.
+    #[tokio::test]
+    async fn a_hold_without_guards_is_not_shared() {
+        let session = FakeEtcd::new().session(Duration::from_secs(120)).await.unwrap();
+        let guard = session.mutex("name").lock().await.unwrap();
+        assert!(guard.hold.loses_guard());
+        assert!(LastHold::of(&guard).share(&session).is_none());
+    }
+}

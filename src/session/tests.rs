@@ -8,7 +8,9 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
+use tokio::runtime::Builder;
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Level, Subscriber};
@@ -17,17 +19,23 @@ use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::core::{Core, Phase};
+use super::lease::random_id;
 use super::watch::{Scope, Watcher};
 use super::{Health, Session};
+use crate::clock::Moment;
+use crate::clock::tests::SLEPT;
 use crate::connect_options;
 use crate::engine::messages::Notice;
 use crate::error::{Error, Loss};
 use crate::name::Key;
-use crate::testing::Etcd;
+use crate::testing::{Etcd, FakeEtcd};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
 const LONG: Duration = Duration::from_secs(120);
+
+/// No timer of a lease with this TTL fires during a test.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Panics wherever it is asked.
 struct Panics;
@@ -197,4 +205,59 @@ async fn the_end_of_a_lease_wakes_nobody_under_a_lock() {
         end(session.core());
         assert!(calls.1.load(Ordering::Relaxed));
     }
+}
+
+/// Lets `waiter` wait in a task that nothing else polls. It has to complete after the machine has slept for a year.
+async fn completes_after_sleep(waiter: impl Future<Output: Send> + Send + 'static) {
+    let waiter = tokio::spawn(waiter);
+    yield_now().await;
+    SLEPT.set(Some(YEAR));
+    timeout(LIMIT / 6, waiter).await.expect("it looks at the clock").expect("it does not panic");
+}
+
+#[tokio::test]
+async fn a_session_notices_that_the_machine_has_slept() {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(YEAR).await.expect("it opens");
+    let lease = session.core().lease().await.expect("it is open");
+    // Any reply would show the deadline, too.
+    let granted = lease.sent();
+    while lease.sent() == granted || etcd.watches() == 0 {
+        yield_now().await;
+    }
+    let mut health = session.health();
+    completes_after_sleep(
+        async move { health.wait_for(|health| *health == Health::Lost(Loss::Expired)).await.is_ok() },
+    )
+    .await;
+}
+
+/// The runtime of its session is blocked, and cannot tell it.
+#[test]
+fn a_guard_notices_by_itself_that_the_machine_has_slept() {
+    let runtime = || Builder::new_current_thread().enable_all().build().expect("it starts");
+    let blocked = runtime();
+    let guard = blocked.block_on(async { FakeEtcd::new().session(YEAR).await?.mutex("name").lock().await });
+    let guard = guard.expect("it is free");
+    runtime().block_on(completes_after_sleep(guard.lost()));
+}
+
+/// Whoever has seen a deadline pass relies on the end of the hold.
+#[tokio::test]
+async fn a_renewal_after_the_deadline_revives_nothing() {
+    let session = FakeEtcd::new().session(YEAR).await.expect("it opens");
+    let guard = session.mutex("name").lock().await.expect("it is free");
+    SLEPT.set(Some(YEAR));
+    guard.held_lease().renewed(Moment::now());
+    assert!(!guard.is_valid());
+}
+
+/// A fork has the state of its parent's generator.
+#[test]
+fn no_seed_decides_the_id_of_a_lease() {
+    let seeded = || {
+        fastrand::seed(1);
+        random_id()
+    };
+    assert_ne!(seeded(), seeded());
 }

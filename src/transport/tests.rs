@@ -14,7 +14,9 @@ use tokio::time::{sleep, timeout};
 
 use super::last_good::{Earlier, Outcome};
 use super::link::Link;
+use super::members::KnownMembers;
 use super::names::{Lookup, Names};
+use super::proof::ClusterIdentity;
 use super::route::Route;
 use super::{LeaseProof, Options, Transport};
 use crate::client::connect::{Purpose, log_in};
@@ -227,6 +229,44 @@ async fn the_key_of_a_lease_that_has_ended_is_a_proof_until_it_is_compacted() {
     client.compact(seen + 1, None).await.expect("the key proves the earlier address");
     link(&transport).health.end();
     assert!(client.get("key", None).await.is_err(), "nothing proves that the store is the same");
+}
+
+#[tokio::test]
+async fn only_what_no_other_store_has_is_a_proof() {
+    let etcd = Etcd::start().await.unwrap();
+    let (transport, mut client) = connect(&[&etcd.endpoints()[0]], super::names::system()).await;
+    let living = client.lease_grant(120, None).await.unwrap().id();
+    let header = client.put("key", "", None).await.unwrap().take_header().unwrap();
+    let (cluster, member, now) = (header.cluster_id(), header.member_id(), header.revision());
+    let lease = |id, key: &str, seen| Some(LeaseProof { id, key: key.into(), seen });
+    for (what, cluster, joined, lease, is_proof) in [
+        ("a member that has joined", cluster, member, None, true),
+        ("a living lease", cluster, 1, lease(living, "none", now), true),
+        ("the key of an ended lease", cluster, 1, lease(1, "key", now), true),
+        ("a snapshot in another cluster", 1, member, lease(living, "key", now), false),
+        ("the id of the cluster", cluster, 1, None, false),
+        ("a revision without the key", cluster, 1, lease(1, "none", now), false),
+        ("a future revision", cluster, 1, lease(1, "key", now + 1), false),
+        ("a question that etcd refuses", cluster, 1, lease(1, "", now), false),
+    ] {
+        let identity = ClusterIdentity { cluster, lease, joined: vec![joined] };
+        assert_eq!(identity.prove(&link(&transport), &connect_options()).await.is_ok(), is_proof, "{what}");
+    }
+}
+
+/// It had left before the first list, and is back because the cluster was founded anew.
+#[tokio::test]
+async fn a_founder_never_counts_as_joined() {
+    let etcd = Etcd::start().await.unwrap();
+    let (transport, mut client) = connect(&[&etcd.endpoints()[0]], super::names::system()).await;
+    let founded = client.member_list().await.unwrap();
+    let mut replaced = founded.clone();
+    replaced.0.members[0].id = 1;
+    let members = KnownMembers::default();
+    for list in [replaced, founded] {
+        members.learn(&list, &link(&transport), &transport.0.route.names).await;
+    }
+    assert!(members.identity().is_none());
 }
 
 async fn knows_members(transport: &Transport) {

@@ -367,3 +367,18 @@ async fn closing_asks_again_if_etcd_refuses_to_revoke_the_lease() -> TestResult 
     assert!(other.mutex("name").try_lock().await?.is_some());
     Ok(())
 }
+
+/// Work that blocks its thread is not polled, and cannot be dropped.
+#[tokio::test(start_paused = true)]
+async fn closing_keeps_the_lock_of_blocked_work_until_the_deadline() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(common::LONG).await?;
+    let guard = session.mutex("name").lock().await?;
+    let deadline = guard.deadline();
+    let mut blocked = Box::pin(guard.run(std::future::pending::<()>()));
+    assert!(futures_util::poll!(&mut blocked).is_pending());
+    tokio::spawn(async move { session.close().await });
+    let _next = etcd.session(common::LONG).await?.mutex("name").lock().await?;
+    assert!(deadline.has_passed());
+    Ok(())
+}

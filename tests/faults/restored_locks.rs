@@ -370,3 +370,17 @@ async fn a_restart_at_the_deadline_is_no_rewind() -> TestResult {
     }
     Ok(())
 }
+
+/// etcd may come back from a snapshot in which somebody else holds.
+#[tokio::test(start_paused = true)]
+async fn a_turn_that_came_before_an_outage_gives_no_guard_during_it() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(LONG).await?;
+    let mut ticket = session.mutex("name").enqueue().await?;
+    until("the hold is watched", async || etcd.watches() == 2).await;
+    etcd.kill();
+    assert!(session.election("other").leader().await.is_err());
+    assert!(timeout(Duration::from_secs(1), ticket.granted()).await.is_err());
+    etcd.restart();
+    Ok(soon("its turn", ticket.granted()).await?.unlock().await?)
+}

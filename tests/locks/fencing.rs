@@ -324,3 +324,27 @@ async fn a_token_is_a_number_that_grows() -> TestResult {
     })
     .await
 }
+
+/// The write may still arrive, and would find the key.
+#[tokio::test(start_paused = true)]
+async fn a_hold_does_not_pass_in_memory_after_an_unknown_outcome() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let mutex = etcd.session(LONG).await?.mutex("name");
+    let guard = mutex.lock().await?;
+    etcd.freeze();
+    assert!(matches!(guard.txn(put("work", "1")).await, Err(Error::Unknown)));
+    etcd.resume();
+    assert!(!passes_in_memory(&etcd, guard, mutex.enqueue().await?).await?);
+    Ok(())
+}
+
+/// A hold that is so young has no watch, so only the answer of etcd tells.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_was_put_back_verifies_no_hold() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let guard = etcd.session(LONG).await?.mutex("name").lock().await?;
+    etcd.delete(guard.key());
+    etcd.client().await?.put(guard.key(), "", None).await?;
+    assert!(matches!(guard.verify().await, Err(Error::Lost(Loss::Deleted))));
+    Ok(())
+}

@@ -1,4 +1,6 @@
 use super::*;
+use crate::engine::messages::PlaceEvent;
+use crate::session::driver::view::Status;
 
 fn exchange() -> Arc<DirectHandover> {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -103,4 +105,27 @@ fn a_key_whose_holder_has_released_is_checked_later() {
     waiter.lock().handed_over[0].0 -= DELETION_TIMEOUT;
     assert_eq!(waiter.tidy(), [(key(), 5)]);
     assert!(waiter.tidy().is_empty());
+}
+
+/// Another thread can ask the guard before the engine's next event.
+#[test]
+fn a_hold_ends_with_the_sending_of_its_receipt() {
+    let sealed = exchange().seal(7, &key()).map(Box::new);
+    let mut status = Status { created: Some(5), sealed, ..Status::default() };
+    status.hear(PlaceEvent::HandedOver);
+    assert!(status.has_sent_receipt && status.ended.is_some());
+}
+
+/// A fork drops its copies of the guards, and its parent still holds.
+#[test]
+fn a_fork_sends_no_receipt() {
+    let mut fork = exchange();
+    Arc::get_mut(&mut fork).unwrap().process += 1;
+    let waiter = exchange();
+    let sealed = fork.seal(7, &key()).unwrap();
+    let _question = ask(&waiter, &fork, sealed.hash());
+    receive(&fork);
+    sealed.release(5);
+    fork.socket.send_to(b"this follows any receipt", waiter.address()).unwrap();
+    assert!(!is_receipt(receive(&waiter)));
 }
