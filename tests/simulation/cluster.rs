@@ -61,6 +61,14 @@ pub(crate) enum Fault {
     Narrow(u64),
     /// An election lasts until this fault ends.
     SplitVote,
+    /// To check a password takes so long. A few replicas then cause the work of a large fleet.
+    CostlyPasswords(Millis),
+    /// All tokens are void when this ends, as with JWT after the change of a role.
+    RoleChanged,
+    /// It lists the members only for a client with a token, as newer versions of etcd do.
+    Secretive,
+    /// A proxy gives each request of a connection to any member.
+    Spread,
     /// Its connections are reset.
     Reset,
     /// A NAT forgets its connections: they carry nothing, for ever. New ones work.
@@ -76,8 +84,8 @@ pub(crate) struct Member {
     gives_up: Option<Millis>,
     /// The last revision that it has applied, while it lags.
     pub(crate) lags_at: Option<i64>,
-    /// When its process last started.
-    pub(crate) started: Millis,
+    /// It takes no token that is older.
+    pub(crate) tokens_since: Millis,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -135,8 +143,10 @@ impl Cluster {
         for member in members {
             let member = &mut self.members[*member];
             member.faults.remove(member.faults.iter().position(|other| other == fault).unwrap());
+            if matches!(fault, Fault::Killed | Fault::RoleChanged) {
+                member.tokens_since = now();
+            }
             if *fault == Fault::Killed {
-                member.started = now();
                 member.follows = None;
             }
         }

@@ -428,6 +428,29 @@ fn download() {
     });
 }
 
+/// A value takes 3 s to upload, and is sent once.
+#[test]
+fn upload() {
+    simulate(|plan| {
+        plan.service.load = Load::Upload;
+        plan.deploys_after = None;
+        plan.at = 0;
+        plan.fault(ALL, LASTING_FAULT, Narrow(250)).ends_no_term().at_most(Upload, 3_500);
+    });
+}
+
+/// Sessions open while etcd is slow. One connection to each member is enough.
+#[test]
+fn slow_opening() {
+    simulate(|plan| {
+        plan.service.route = Route::AllMembers;
+        plan.service.patience = Some(LASTING_FAULT);
+        plan.deploys_after = None;
+        plan.at = 0;
+        plan.fault(ALL, 3_000, Slow { least: 3_000, most: 4_000 }).at_most(Dials, 9);
+    });
+}
+
 #[test]
 fn plain_client() {
     simulate(|plan| {
@@ -458,6 +481,91 @@ fn fleet_logins() {
     simulate(|plan| {
         plan.service.has_password = true;
         crash(fleet(plan), ALL, up_to(2_000)).at_most(Logins, 2 * FLEET as u64 + 2);
+    });
+}
+
+/// Each member needs the time `work` to check the password of its share of the replicas once. All are back soon after etcd has
+/// checked `logins` for each of them.
+fn logging_in(plan: &mut Plan, replicas: u64, work: Millis, logins: f64) -> &mut Plan {
+    plan.replicas = replicas as usize;
+    plan.service.load = Load::Idle;
+    plan.service.has_password = true;
+    plan.service.patience = Some(10 * work);
+    plan.deploys_after = None;
+    let until_back = (logins * work as f64) as Millis * 2 + 5_000;
+    let at_the_start = if plan.at == 0 { 0 } else { replicas };
+    plan.fault(ALL, until_back, CostlyPasswords(work * plan.members as u64 / replicas));
+    plan.at_most(Logins, at_the_start + (logins * replicas as f64) as u64);
+    plan.at_most(Recovery, until_back).at_most(Open, until_back).at_most(FailedOpens, 0)
+}
+
+/// Does the same for a fleet. The work lies on both sides of each limit: 5 s for a call, 7 s in etcd, and 10 s for a lease.
+fn fleet_logging_in(plan: &mut Plan, logins: f64) -> &mut Plan {
+    let work = fastrand::choice([4_000, 6_000, 8_000, 12_000, 30_000]).unwrap();
+    logging_in(plan, FLEET as u64, work, logins)
+}
+
+#[test]
+fn slow_logins() {
+    simulate(|plan| {
+        plan.members = 1;
+        crash(logging_in(plan, 8, 10_000, 1.25), ALL, 1_000);
+    });
+}
+
+/// etcd's leader crashes while the passwords are checked, and the logins are lost without a word.
+#[test]
+fn lost_logins() {
+    simulate(|plan| {
+        plan.service.has_password = true;
+        plan.service.route = Route::AllMembers;
+        plan.service.load = Load::Idle;
+        plan.replicas = 6;
+        plan.deploys_after = None;
+        plan.at = 3 * plan.round_trip + 40;
+        plan.fault(&[0], 10_000, Killed).at_most(FailedOpens, 0).at_most(Logins, 2 * 6);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_restart() {
+    simulate(|plan| _ = crash(fleet_logging_in(plan.any_size().later(4_000), 1.3), ALL, up_to(2_000)));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_role_change() {
+    simulate(|plan| _ = fleet_logging_in(plan.any_size().later(4_000), 1.3).fault(ALL, 1, RoleChanged));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_start() {
+    simulate(|plan| {
+        plan.any_size().at = 0;
+        fleet_logging_in(plan, 1.3);
+    });
+}
+
+/// Any member behind the proxy may hang, so a slow login gets one copy.
+#[test]
+#[ignore = "long"]
+fn fleet_behind_proxy() {
+    simulate(|plan| {
+        plan.service.route = Route::Balancer;
+        fleet_logging_in(plan.later(4_000), 2.3).fault(ALL, 60_000, Spread).fault(ALL, 1, RoleChanged);
+    });
+}
+
+/// The only member that the replicas were given dies. To prove the others, they have to log in there.
+#[test]
+#[ignore = "long"]
+fn fleet_proofs() {
+    simulate(|plan| {
+        plan.service.route = Route::LastMember;
+        logging_in(plan.later(4_000), FLEET as u64, fastrand::choice([1_000, 4_000, 8_000]).unwrap(), 2.3);
+        plan.fault(ALL, 90_000, Secretive).fault(&[MEMBERS - 1], 90_000, Killed);
     });
 }
 

@@ -37,6 +37,10 @@ pub(crate) enum Figure {
     WatchLag,
     /// The longest time to open a session.
     Open,
+    /// The longest time from a jeopardy or a loss until the session was safe again.
+    Recovery,
+    /// The time to proclaim a large value.
+    Upload,
     Shutdown,
     Jeopardy,
     LeasesLost,

@@ -32,6 +32,9 @@ const REQUEST_TIMEOUT: Millis = 7_000;
 /// After this time, a caller may have given up, and the same request is no copy any more.
 const COPY_THRESHOLD: Millis = 4_000;
 
+/// Go lets the checks of passwords take turns. So logins that begin together end together, and other requests wait a round.
+const TURNS_OF_A_LOGIN: u64 = 10;
+
 const STALE_TOKEN: &str = "etcdserver: invalid auth token";
 
 /// A connection.
@@ -65,8 +68,11 @@ impl Line {
     }
 
     /// The headers leave with the first reply, as etcd's do.
-    async fn respond(self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    async fn respond(mut self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         count(Figure::Requests);
+        if self.has(&Fault::Spread) {
+            self.member = fastrand::usize(look(Cluster::all));
+        }
         let (replies, mut rest) = unbounded_channel();
         tokio::spawn(async move {
             let method = request.uri().path().rsplit('/').next().unwrap().to_owned();
@@ -96,8 +102,12 @@ impl Line {
             return Err(unavailable("no leader"));
         }
         let path = request.uri().path().to_owned();
-        let is_stale = self.has_stale_token(request.headers());
-        let mut messages = Messages::of(Body::new(request.into_body()));
+        let (head, body) = request.into_parts();
+        let mut messages = Messages::of(Body::new(body));
+        if method == "MemberList" && self.has(&Fault::Secretive) && !head.headers.contains_key("token") {
+            return Err(Status::invalid_argument("etcdserver: user name is empty"));
+        }
+        let is_stale = self.has_stale_token(&head.headers);
         if is_stale && method == "Watch" {
             let cancel_reason = STALE_TOKEN.to_owned();
             let header = Some(PbResponseHeader::default());
@@ -120,7 +130,11 @@ impl Line {
                 return self.watch(&path, messages, replies).await;
             }
             loop {
-                self.reply(replies, &self.renew(&path, messages.next().await?).await?);
+                let renewal = messages.next().await?;
+                if self.has_stale_token(&head.headers) {
+                    return Err(Status::unauthenticated(STALE_TOKEN));
+                }
+                self.reply(replies, &self.renew(&path, renewal).await?);
                 tracing::trace!("{self} has renewed");
             }
         };
@@ -138,7 +152,11 @@ impl Line {
     }
 
     fn reply(self, replies: &Replies, reply: &Bytes) {
-        let _ = replies.send(Ok(change_header(reply, |header| header.member_id = self.member as u64 + 1)));
+        let reply = change_header(reply, |header| {
+            header.member_id = self.member as u64 + 1;
+            header.raft_term = look(|cluster| cluster.term);
+        });
+        let _ = replies.send(Ok(reply));
     }
 
     /// Counts a write or login that etcd is still working on as a copy. Equal reads can be those of two callers.
@@ -184,15 +202,18 @@ impl Line {
     async fn log_in(self) -> Result<Bytes, Status> {
         self.admit(Kind::Read).await?;
         count(Figure::Logins);
-        WORLD.passwords.work(fastrand::u64(60..100)).await;
+        let costly = |fault: &Fault| if let Fault::CostlyPasswords(each) = *fault { Some(each) } else { None };
+        let cost = look(|cluster| cluster.find(self.member, costly)).unwrap_or_else(|| fastrand::u64(60..100));
+        for _ in 0..TURNS_OF_A_LOGIN {
+            WORLD.passwords[self.member].work(cost / TURNS_OF_A_LOGIN).await;
+        }
         self.admit(Kind::Write).await?;
         Ok(encode(&PbAuthenticateResponse { header: Some(PbResponseHeader::default()), token: now().to_string() }))
     }
 
-    /// A member knows no token from before its start.
     fn has_stale_token(self, headers: &HeaderMap) -> bool {
         let issued = headers.get("token").map(|token| token.to_str().unwrap().parse::<Millis>().unwrap());
-        issued.is_some_and(|issued| issued < look(|cluster| cluster.members[self.member].started))
+        issued.is_some_and(|issued| issued < look(|cluster| cluster.members[self.member].tokens_since))
     }
 
     async fn call(self, kind: Kind, path: &str, message: Bytes) -> Result<Bytes, Status> {
@@ -233,6 +254,7 @@ impl Line {
             return if kind == Kind::Read { Err(unavailable("leader changed")) } else { pending().await };
         }
         self.load().await;
+        WORLD.passwords[self.member].work(0).await;
         let slow = |fault: &Fault| if let Fault::Slow { least, most } = *fault { Some(least..=most) } else { None };
         sleep_some(look(|cluster| cluster.find(self.member, slow)).unwrap_or(0..=3)).await;
         Ok(())

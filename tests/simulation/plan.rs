@@ -34,6 +34,8 @@ const LONGEST_WATCH_LAG: Millis = 15_000;
 pub(crate) enum Route {
     AllMembers,
     OneMember,
+    /// All know only the same follower.
+    LastMember,
     Balancer,
     /// A client of the user's, which sends each request to any member.
     PlainClient,
@@ -49,6 +51,8 @@ pub(crate) enum Load {
     Streams,
     /// They keep the watch, and read a large value on that client.
     Download,
+    /// The leader proclaims a value of 750 kB.
+    Upload,
 }
 
 /// What all replicas have in common.
@@ -58,6 +62,8 @@ pub(crate) struct Service {
     pub(crate) load: Load,
     pub(crate) has_password: bool,
     pub(crate) ttl: Millis,
+    /// How long a session may take to open, if not as long as by default.
+    pub(crate) patience: Option<Millis>,
 }
 
 #[derive(Debug)]
@@ -92,6 +98,7 @@ impl Plan {
             load: fastrand::choice([Load::Idle, Load::Streams, Load::Busy, Load::Busy]).unwrap(),
             has_password: fastrand::u8(..4) == 0,
             ttl: 10_000,
+            patience: None,
         };
         Self {
             service,

@@ -122,13 +122,14 @@ impl Replica {
         }
         let endpoint = |member| format!("http://{}", address(self.index, member));
         let members = look(Cluster::all);
-        let builder = match self.service.route {
+        let mut builder = match self.service.route {
             Route::OneMember if members.contains(&self.index) => {
                 SessionBuilder::connect_with([endpoint(self.index)], options)
             }
             Route::AllMembers | Route::OneMember => {
                 SessionBuilder::connect_with(members.map(endpoint).collect::<Vec<_>>(), options)
             }
+            Route::LastMember => SessionBuilder::connect_with([endpoint(members.end - 1)], options),
             Route::Balancer => SessionBuilder::connect_with([endpoint(BALANCER)], options),
             Route::PlainClient => {
                 let channels = [0, 1, 2].map(|member| {
@@ -151,6 +152,9 @@ impl Replica {
                 Session::builder(Client::from_channel(channel, Some(options)).await?)
             }
         };
+        if let Some(patience) = self.service.patience {
+            builder = builder.patience(Duration::from_millis(patience));
+        }
         builder.ttl(Duration::from_millis(self.service.ttl)).identity(format!("r{}", self.index)).open().await
     }
 
@@ -161,6 +165,12 @@ impl Replica {
     }
 
     async fn write(&self, term: &Leadership) {
+        if self.service.load == Load::Upload {
+            sleep(3_000).await;
+            let begun = now();
+            term.proclaim(vec![0; 750_000]).await.unwrap();
+            peak(Figure::Upload, now() - begun);
+        }
         while self.is_busy() {
             sleep_some(500..=1_500).await;
             if let Err(error) = truth::write(term).await {
@@ -172,9 +182,12 @@ impl Replica {
 
     async fn watch_health(&self, session: &Session) {
         let mut health = session.health();
+        let mut unsafe_since = None;
         while health.changed().await.is_ok() {
+            let since = *unsafe_since.get_or_insert(now());
+            peak(Figure::Recovery, now() - since);
             match &*health.borrow() {
-                Health::Safe => {}
+                Health::Safe => unsafe_since = None,
                 Health::Lost(loss) => self.failed(Figure::LeasesLost, loss),
                 jeopardy => self.failed(Figure::Jeopardy, jeopardy),
             }
@@ -213,7 +226,7 @@ impl Replica {
     async fn use_client(&self, mut client: Client) {
         let watching = self.keep_watch(client.clone());
         match self.service.load {
-            Load::Idle | Load::Busy => {}
+            Load::Idle | Load::Busy | Load::Upload => {}
             Load::Streams => _ = tokio::join!(watching, self.keep_lease(client)),
             Load::Download => {
                 let download = async {

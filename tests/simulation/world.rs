@@ -12,7 +12,7 @@ use tenure::testing::FakeEtcd;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, MEMBERS};
 use crate::figure::Figure;
 
 /// All times are milliseconds.
@@ -24,8 +24,8 @@ pub(crate) struct World {
     pub(crate) cluster: watch::Sender<Cluster>,
     /// Of every byte that was sent, and its time.
     pub(crate) hash: Mutex<DefaultHasher>,
-    /// Checks the passwords of all members.
-    pub(crate) passwords: Processor,
+    /// Each member checks passwords with one core.
+    pub(crate) passwords: [Processor; MEMBERS],
     /// Serves requests and new connections while etcd is overloaded.
     pub(crate) capacity: Processor,
     /// When each request of each replica arrived that has no reply yet.
@@ -38,7 +38,7 @@ pub(crate) static WORLD: LazyLock<World> = LazyLock::new(|| World {
     etcd: FakeEtcd::new(),
     cluster: watch::Sender::default(),
     hash: Mutex::default(),
-    passwords: Processor::default(),
+    passwords: Default::default(),
     capacity: Processor::default(),
     in_progress: Mutex::default(),
     figures: Mutex::default(),
