@@ -165,6 +165,7 @@ impl Partitions {
             () = shutdown.cancelled() => return Ok(()),
             member = self.group.join_with(value.clone(), Some(self.weight), Some(self.count)) => member?,
         };
+
         let session = self.session().clone();
         let number = member.own.number().expect("a member's key has a number");
         let replica = Replica {
@@ -174,6 +175,8 @@ impl Partitions {
             grace: self.grace,
             turns: Turns::default(),
         };
+
+        // Serve each partition that becomes ours. If its work ends too soon, a growing pause prevents a busy loop.
         let work = Mutex::new(work);
         let mut running = FuturesUnordered::new();
         let mut pauses: HashMap<u32, Delays> = HashMap::new();
@@ -206,6 +209,8 @@ impl Partitions {
                 },
             }
         };
+
+        // Tell all work to end, and wait for it.
         drop(share);
         // Renewals move the deadline, also while etcd refuses everything else.
         let overdue = sleep(session.deadline().remaining().saturating_add(self.grace));
@@ -216,6 +221,8 @@ impl Partitions {
             _ = member.give_up_share(&value) => working.await,
             () = &mut working => {}
         }
+
+        // The call has to return even if etcd does not confirm that the member has left.
         tokio::select! {
             _ = timeout(session.deadline().remaining(), member.leave()) => {}
             () = overdue => {}

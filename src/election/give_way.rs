@@ -137,11 +137,13 @@ impl Candidacy {
         let requests = self.requests.get_or_insert_with(|| ListWatch::over_prefix(core, prefix.clone()));
         let token = place.status().created.expect("it is in the queue");
         let lease = &place.lease;
+
         // The leader may see a new key of the candidate before the candidate knows of it.
         if self.read_for.is_some_and(|last| last != (token, lease.id)) {
             requests.read_again();
         }
         self.read_for = Some((token, lease.id));
+
         while self.next.is_none() {
             let found = requests.next().await?;
             let messages = messages::<TransferRequest>(&prefix, &found).into_iter();
@@ -152,6 +154,8 @@ impl Candidacy {
                 self.said = None;
                 continue;
             };
+
+            // A transfer has two stages, so that nobody gives up a place before all have agreed.
             let agreed = self.said.as_ref().is_some_and(|said| (said.request, said.lease) == (request, lease.id));
             match stage {
                 TransferStage::Prepare if !agreed => {

@@ -171,11 +171,14 @@ impl Observer {
                 Ok(stream) => self.follow(stream, resume).await,
                 Err(why) => why,
             };
+
             // A compaction or a rewind shows that etcd answers again, so the back-off starts anew.
             if opened.elapsed() > backoff::LASTING_STREAM_THRESHOLD || matches!(why, Break::Compacted | Break::Rewound)
             {
                 delays.reset();
             }
+
+            // The watch resumes where it broke, unless etcd no longer has that part of the history.
             let why = match why {
                 Break::Failed(error) => return error,
                 Break::Denied(reason) if token.is_fresh() => {
@@ -197,6 +200,7 @@ impl Observer {
                     why
                 }
             };
+
             tracing::debug!(name = self.name.as_str(), why = &*printable(&why), "an observer's watch broke");
             token.recover(&self.requests, &why, &mut delays).await;
         }

@@ -104,7 +104,9 @@ impl Follower {
         // etcd shows a key of this session as the leader before its term begins, and after the term has ended. The key
         // can even outlive a lease that the session has given up.
         let mut own_leases = HashSet::new();
+
         loop {
+            // Publish the role. While renewals fail, the last known leader may be out of date.
             let leading = term.borrow_and_update().upgrade().filter(|term| term.is_valid());
             let is_safe = self.health.borrow_and_update().is_safe();
             own_leases.insert(self.core.lease_id());
@@ -119,6 +121,8 @@ impl Follower {
             if *self.role.borrow() != role {
                 self.role.send_replace(role);
             }
+
+            // Wait for anything that can change the role.
             let ended = leading.map(|term| term.ended());
             let ended = pin!(async {
                 match ended {
@@ -154,6 +158,7 @@ impl Follower {
                 () = self.role.closed() => if self.is_unheard() { return },
             }
         }
+
         self.role.send_replace(Role::Unknown);
     }
 

@@ -214,6 +214,7 @@ impl Election {
         let mut probation = self.preference.min_term;
         let mut has_failed = false;
         loop {
+            // Campaign. The candidate states its priority for as long as it waits.
             let term = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(None),
@@ -223,6 +224,7 @@ impl Election {
                 never = self.preference.stand(&self.queue, probation) => match never {},
             };
             let elected = Instant::now();
+
             // If replicas that fail chose their successors, two of them could lead in turn for ever.
             let may_choose = |outcome: &WorkEnd<_>, own_shutdown| {
                 let is_trusted = shutdown.is_cancelled() || !has_failed || elected.elapsed() / LONG_TERM >= ttl;
@@ -238,6 +240,8 @@ impl Election {
             let (outcome, resigned) = self.lead(&term, &mut work, may_choose).await;
             has_failed |= !term.is_outranked.load(Ordering::Relaxed);
             drop(term);
+
+            // The replica has resigned, so the next leader does not wait for what the caller does with the result.
             if let WorkEnd::Panicked(panic) = outcome {
                 let message = panic.message();
                 tracing::error!(name = self.name(), message, "the work of a leader has panicked");
@@ -246,6 +250,8 @@ impl Election {
             if let Some(result) = last(outcome, resigned) {
                 return result.map(Some);
             }
+
+            // Pause after a short term, so that work that fails at once does not flood etcd with campaigns.
             probation = self.preference.next_probation(probation, elected.elapsed());
             if elected.elapsed() >= ttl {
                 pauses.reset();
@@ -281,6 +287,7 @@ impl Election {
         };
         let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(work).await;
+
         let released = if may_choose(&outcome, own_shutdown) {
             runner.release_after(self.prepare_resignation(term)).await
         } else {

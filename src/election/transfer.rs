@@ -268,12 +268,15 @@ struct Leave {
 
 impl Leave {
     async fn send(&self) -> Gone {
+        // The leader deletes its key only while the successor's exists. Otherwise the reads show which is missing.
         let stands =
             |(key, created): &(Key, Revision)| Compare::create_revision(key.to_vec(), CompareOp::Equal, *created);
         let get = |(key, _): &(Key, Revision)| TxnOp::get(key.to_vec(), Some(GetOptions::new().with_keys_only()));
         let conditions = [stands(&self.own), stands(&self.successor)];
         let delete = TxnOp::delete(self.own.0.to_vec(), None);
         let txn = Txn::new().when(conditions).and_then([delete]).or_else([get(&self.own), get(&self.successor)]);
+
+        // The conditions make a repetition safe. But a request without an answer may have deleted the key already.
         let mut delays = backoff::delays();
         let mut unsure = false;
         loop {

@@ -180,6 +180,8 @@ impl KeyTask {
             () = given_up.cancelled() => {}
             () = self.serve(&mut orders) => return,
         }
+
+        // The owner has given the key up. The lease may live on, so the key has to be deleted.
         self.watch = None;
         let lease = self.lease.take();
         let mut gone = Ok(true);
@@ -196,6 +198,7 @@ impl KeyTask {
                 loss = ended => gone = Err(loss.into()),
             }
         }
+
         // Neither a key that stands nor a request that is still on its way must meet the next key with this number.
         let is_reusable = !self.writer.is_unsure() && gone.is_ok();
         if is_reusable && let Some(number) = self.name.number() {
@@ -203,6 +206,7 @@ impl KeyTask {
         }
         let is_final = matches!(gone, Ok(true));
         let _ = confirm.send(gone.map(drop));
+
         // Nobody has to wait for this.
         if !is_final && let Some(lease) = lease {
             let again = async {
@@ -300,6 +304,8 @@ impl KeyTask {
                 KeyLife::WithLease(lease) => lease.clone(),
                 KeyLife::Lost(loss) => return Err((*loss).into()),
             };
+
+            // The name of the key can contain the lease, so a new lease can mean a new key.
             let key = self.name.key(lease.id);
             if self.writer.key() != key {
                 self.writer = KeyWriter::new(key);
@@ -308,6 +314,7 @@ impl KeyTask {
                     self.core.numbers.date(number, self.core.kv.known().revision());
                 }
             }
+
             let last = self.lease.replace(lease.clone());
             let written = self.writer.write(&self.core, &lease, value).await;
             self.seen = Some(self.writer.created()).filter(|created| *created != 0);

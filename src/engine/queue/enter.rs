@@ -80,6 +80,7 @@ impl Queue {
                 held_back.push(id);
                 continue;
             }
+
             let enter = |mode| Op::Enter { key: place.key.clone(), value: place.value.clone(), mode };
             let limit = context.config.limits.list.max(place.rule.permits as usize);
             let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
@@ -98,6 +99,8 @@ impl Queue {
             self.place(id).has_request = true;
             self.send(context, id, op);
         }
+
+        // The steps that could not go keep their turn.
         for id in held_back.into_iter().rev() {
             self.due.push_front(id);
         }
@@ -153,12 +156,16 @@ impl Queue {
             None if has_asked_for_list && self.facts.length == 0 => None,
             None => Some(self.line.len().max(self.facts.length)),
         };
+
+        // The key may have been deleted before this reply came.
         let exists = self.saw(context, own, at);
         if !exists {
             return self.end(context, id, End::KeyGone);
         }
         context.tell(id, PlaceEvent::Entered { created, ahead: ahead.filter(|_| tries.is_none()) });
         self.waits.young.before_first_tick.push(id);
+
+        // Only a complete list proves that the place holds.
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, &listing.keys, created);
         if listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
@@ -172,6 +179,8 @@ impl Queue {
                 self.resume(context, id);
             }
         }
+
+        // The list also serves the other places of this queue.
         let Some(listing) = listing else {
             // An earlier request has created the key, and that answer is missing.
             self.facts.length_is_doubted |= has_asked_for_list;

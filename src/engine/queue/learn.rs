@@ -20,6 +20,7 @@ impl Queue {
         if matches!(reply, Reply::Failed(_)) && request.failures >= 2 {
             self.facts.arriving = None;
         }
+
         match (reply, &request.op) {
             (Reply::Listed(listing), Op::List(Selection { as_of: Some(_), .. })) if !self.shows_own_key(&listing) => {
                 self.facts.arriving = None;

@@ -30,11 +30,17 @@ impl Queue {
     /// Makes the steps due whose turn has come. Returns the youngest place that may enter.
     pub(super) fn admit_in_order(&mut self, context: &Context) -> PlaceId {
         let EntryOrder { delayed, parked, most } = &mut self.order;
+
+        // Size the groups by the longest backlog, so that they do not shrink while it drains.
         *most = if delayed.is_empty() { 0 } else { delayed.len().max(*most) };
         let last_neighbour = delayed.iter().nth(most.saturating_sub(1) / MOST_ROUND_TRIPS).or(delayed.last());
+
+        // Readers at the front hold together, so their order does not matter.
         let is_reader = |id: &&PlaceId| self.places[*id].rule.lane() == Lane::Readers;
         let readers = delayed.iter().take(context.config.limits.in_flight_permits).take_while(is_reader);
         let youngest = readers.last().max(last_neighbour).copied().unwrap_or(PlaceId::MAX);
+
+        // The youngest is pushed first, which leaves the oldest at the front.
         while let Some(&id) = parked.range(..=youngest).next_back() {
             parked.remove(&id);
             self.due.push_front(id);

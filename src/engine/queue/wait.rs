@@ -158,6 +158,8 @@ impl Queue {
         self.tell_behind(context, first);
         self.tell_stray(context, id, by);
         self.ask(context, by.first().filter(|newest| rule.hands_over() && newest.lease != context.config.lease));
+
+        // Watch the predecessors. Those that are places of this queue need no watch here.
         self.watch_only(context, by);
         let is_new = self.waits.followed != Some(id);
         self.waits.followed = Some(id);
@@ -179,6 +181,8 @@ impl Queue {
             }
             cover = cover.max(self.cover(key, self.line.seen(key)));
         }
+
+        // Read what the watches cannot tell.
         if !is_enough {
             return self.list(context, first);
         }

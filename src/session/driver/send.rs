@@ -81,6 +81,7 @@ impl Core {
         let first = &batch.requests()[0];
         let meaning = error.verdict();
         tracing::debug!(name = first.name.as_str(), ?error, ?meaning, "a request failed");
+
         // etcd may say "no space" after it has deleted the keys. The next deletion then finds none.
         if error.may_come_late() || meaning == Verdict::Exhausted && batch.deletes() {
             self.report(|running| {
@@ -89,6 +90,7 @@ impl Core {
                 }
             });
         }
+
         let error = self.failed(error);
         let (failure, error) = match meaning {
             Verdict::NoLease => return batch.fail(Failure::NoLease),
@@ -101,6 +103,8 @@ impl Core {
                 Err(refusal) => (Failure::Never, refusal),
             },
         };
+
+        // If the batch is split, its requests are sent again, and their callers hear of no error yet.
         let reply = batch.fail(failure);
         if matches!(reply, BatchReply::Split) {
             if error.has_too_many_operations() {
@@ -108,6 +112,7 @@ impl Core {
             }
             return reply;
         }
+
         for request in &batch.requests()[1..] {
             self.pass_on(request, failure, error.duplicate());
         }

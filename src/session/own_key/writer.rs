@@ -183,6 +183,8 @@ impl KeyWriter {
             }
             return Ok(WriteOutcome::Written);
         }
+
+        // A condition has failed. The next try needs the present revision of the session key.
         let mut found = found(reply);
         let own = found.next().flatten();
         let session_key = found.next().flatten();
@@ -192,6 +194,8 @@ impl KeyWriter {
                 core.rewrite_session_key(lease).await?;
             }
         }
+
+        // Our own key shows whether an earlier request has arrived, or somebody else has changed it.
         let created = replace(&mut self.created, 0);
         let modified = replace(&mut self.modified, 0);
         let is_ours = |own: &KeyValue| [self.lease, self.earlier_lease].contains(&lease_of(own)) && lease_of(own) != 0;

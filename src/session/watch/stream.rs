@@ -64,6 +64,8 @@ async fn keep(core: &Arc<Core>) {
                     () = rewound => "the history was rewound".to_owned(),
                     why = stream.serve(core) => why,
                 };
+
+                // Deletions go unseen until the next stream is open, so the engine has to know.
                 core.watches.broken();
                 core.report(|running| running.engine.interrupted());
                 telemetry::watches_restarted();
@@ -164,6 +166,7 @@ impl Stream {
             if let Err(why) = self.send_requests(&core.watches, now).await {
                 return why;
             }
+
             let next = core.watches.next_tidy(now);
             // To look for a waiter takes time, so a busy stream does not.
             let earliest = self.heard + core.ttl / 2;
@@ -248,12 +251,15 @@ impl Stream {
             core.watches.started(id, revision);
             return Ok(());
         }
+
+        // A cancellation that we have not asked for would leave a waiter without its watch.
         if response.canceled() {
             if self.cancelling.remove(&response.watch_id()) {
                 return Ok(());
             }
             return Err(format!("etcd cancelled a watch: {}", response.cancel_reason()));
         }
+
         let Some(id) = self.ids.ours(response.watch_id()) else { return Ok(()) };
         let deletions = response.events().iter().filter(|event| event.event_type() == EventType::Delete);
         let deleted: Vec<_> = deletions.filter_map(Event::kv).map(|kv| (kv.key().into(), kv.mod_revision())).collect();

@@ -174,6 +174,7 @@ impl FakeLine {
         if let Some(instead) = self.accept()? {
             return Err(instead);
         }
+
         let (replies, stream) = unbounded_channel();
         tokio::spawn(async move {
             let (id, mut arrivals) = self.server.open_stream();
@@ -194,6 +195,7 @@ impl FakeLine {
                     let _ = replies.send(Ok(reply));
                 }
             };
+
             tokio::select! {
                 () = hear => {}
                 () = tell => {}

@@ -79,6 +79,8 @@ impl Jobs {
     /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
     pub(crate) fn get(&self, name: &str, queue: &[Place], revision: i64) -> Option<JobReport> {
         let status = self.statuses.get(name).filter(|status| !self.has_expired(status))?;
+
+        // A try that has crashed writes no end. Only its key in the queue shows that it still runs.
         let is_held = |last: &JobTry| {
             i64::from(last.token()) > revision || queue.iter().any(|place| place.waiter.token() == last.token())
         };
@@ -96,6 +98,8 @@ impl Jobs {
             },
             error: last.error().map(str::to_owned),
         });
+
+        // A slot that has not run matters more than the outcome of the last try.
         let newest_done = status.done().and_then(|slot| humantime::parse_rfc3339(slot).ok()).or(status.succeeded());
         let state = if status.next().zip(self.now).is_some_and(|(next, now)| next + OVERDUE_SLOT_THRESHOLD < now) {
             JobState::Overdue
@@ -104,6 +108,7 @@ impl Jobs {
         } else {
             last_try.as_ref().map_or(JobState::New, |last| last.outcome)
         };
+
         Some(JobReport {
             state,
             done: status.done().map(str::to_owned),

@@ -42,6 +42,7 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
             };
             return Ok(number.map_or(Waited::NotFree, |number| Waited::Held(Hold::Number(number))));
         }
+
         let guard = if let Some(permits) = permits {
             let semaphore = session.semaphore(&name, permits);
             match timeout {
@@ -66,6 +67,7 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
         };
         Ok(guard.map_or(Waited::NotFree, |guard| Waited::Held(Hold::Lock(guard))))
     };
+
     keep(common, &options, direct, Wanted { numbers: number, ..Wanted::new(&name, timeout) }, acquire, output).await
 }
 
@@ -75,11 +77,14 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     if options.command.is_empty() {
         return Err(Failure::new(USAGE, "once: there is no command: give it after `--`"));
     }
+
     let job = |session: &Session| {
         let job = session.once(&name).keep_success(LAST_SUCCESS_RETENTION);
         let job = if let Some(memory) = memory { job.keep(memory) } else { job };
         if at_most_once { job.at_most_once() } else { job }
     };
+
+    // A schedule takes the lock anew for each slot, so it has a loop of its own.
     if let Some(period) = every {
         let follow = async |session: &Session, signals: &mut Signals| {
             let schedule = job(session).claim_every(period)?;
@@ -87,6 +92,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         };
         return in_session(common, for_hold(&options, None)?, TimeLimit::from_now(None), &FORWARDED, follow).await;
     }
+
     let slot = slot.expect("the command line has a slot or a period");
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         let job = job(&session);
@@ -189,6 +195,8 @@ pub(super) async fn wait(
     output: Output,
 ) -> Result<Option<Hold>, Failure> {
     let name = wanted.name;
+
+    // Say who is ahead if the wait is long. Otherwise the command would seem to hang.
     let telling = async {
         if !options.quiet {
             sleep(if stderr().is_terminal() { TERMINAL_WAIT_THRESHOLD } else { LONG_WAIT_THRESHOLD }).await;
@@ -200,6 +208,7 @@ pub(super) async fn wait(
         waited = acquire(session.clone(), wanted.limit.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
         () = telling => unreachable!("it never completes"),
     };
+
     match waited {
         Waited::Held(hold) => {
             hold.safe(session).await.map_err(|loss| Failure::of(name, &loss.into()))?;

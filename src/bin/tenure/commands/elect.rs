@@ -29,6 +29,8 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
     if let Some(address) = address {
         check.clone().listen(address, output).await?;
     }
+
+    // One campaign. The candidate states its priority for as long as it waits.
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         let mut election = session.election(&name).priority(priority.unwrap_or(0));
         if let Some(min_term) = min_term {
@@ -53,6 +55,8 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
     if !stay {
         return keep(common, &options, None, wanted, acquire, output).await;
     }
+
+    // With `--stay`, a loss or an outage only leads to the next campaign. A failure that repeats is printed once.
     let terms = async |session: &Session, signals: &mut Signals| {
         let mut said = None;
         loop {

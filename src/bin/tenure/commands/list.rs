@@ -56,6 +56,8 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
         shown = short;
         model = other;
     }
+
+    // What concerns the whole name comes before the table.
     let entries = model.entries(shown);
     let sessions = &model.sessions;
     if let Some(warning) = entries.iter().find_map(|place| place.warning()) {
@@ -68,6 +70,8 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
     if let Some(job) = &job {
         tell_of_job(shown, job, output).await?;
     }
+
+    // The keys do not say how long their leases last, so each row asks etcd.
     let mut table = Table::new(["", "IDENTITY", "KIND", "TOKEN", "SINCE", "LEASE", "REMAINING", "VALUE"]);
     for place in &entries {
         let lease = match place.waiter.lease() {
@@ -98,6 +102,7 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
             object(place, sessions, lease),
         );
     }
+
     if entries.is_empty() && job.is_none() {
         output.note(format_args!("{name}: nobody holds it and nobody waits"));
     }

@@ -79,12 +79,15 @@ async fn ask(
         output.note(format_args!("{name}: nobody holds it"));
         return Ok(Exit::SUCCESS);
     }
+
     for (lock, holder) in &asked {
         let who = holder.identity();
         let token = holder.token();
         let object = json!({ "event": "asked", "name": lock, "identity": who, "token": i64::from(token) });
         output.line(format_args!("asked {who} token {token}"), &object).await?;
     }
+
+    // Wait only for the holders that were asked. The lock itself may never be free, since waiters follow them.
     let gone = async {
         while let Some((lock, holder)) = asked.last() {
             match session.mutex(lock).queue().await.map_err(failed) {
@@ -105,6 +108,7 @@ async fn ask(
         Ok(gone) => gone?,
         Err(_) => return Err(Failure::new(NOT_FREE, format_args!("{name}: still held"))),
     }
+
     output.line(format_args!("released {name}"), &json!({ "event": "released", "name": name })).await?;
     Ok(Exit::SUCCESS)
 }

@@ -74,6 +74,8 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
     let mut view = View::default();
     let mut terminal = Fullscreen::enter()?;
     let mut keys = EventStream::new();
+
+    // A key draws at once. Changes in etcd wait for the next tick, since a busy cluster has too many.
     let mut ticks = ticks(SHORTEST_DRAW_INTERVAL);
     let mut changed = true;
     let mut drawn = Instant::now();
@@ -98,6 +100,7 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
                 false
             }
         };
+
         if draws {
             changed = false;
             drawn = Instant::now();

@@ -36,6 +36,8 @@ pub(crate) async fn command(
     let hold = Arc::new(hold);
     let ended = watch(session, &hold, options, lease_dir, on_end, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
+
+    // Another process may hold by now, so the command's own exit code does not count.
     if ended.was_lost {
         match timeout(2 * KILL_MARGIN, hold.lost()).await {
             Ok(loss) => output.hold_aside(HoldEvent::Lost(loss), &hold),
@@ -43,6 +45,7 @@ pub(crate) async fn command(
         }
         return Ok(Exit::Code(LOST));
     }
+
     let mut exit = ended.exit;
     // Well-behaved programs return 0 after SIGTERM, however much work is left.
     if exit == Exit::SUCCESS && ended.was_told_to_end {
@@ -53,6 +56,7 @@ pub(crate) async fn command(
             exit = received.map_or(Exit::Code(LOST), Exit::by);
         }
     }
+
     match hold {
         Hold::Slot(slot) if exit != Exit::SUCCESS => {
             let preface = if ended.was_told_to_end { "the command was told to end: " } else { "" };
@@ -144,11 +148,14 @@ async fn watch(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
+    // The helper starts first, so that the command never runs without a process that can kill it.
     let descendants = Descendants::marked();
     let kill_helper = lease_lock::take(lease_dir, hold.lease()).and_then(|lock| KillHelper::start(&descendants, lock));
     let kill_helper = kill_helper.map_err(cannot_start("a process"))?;
     let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
     let mut job = start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
+
+    // The watchdog has its own thread, so it meets the deadline even if this runtime stalls.
     let (escalations, mut done) = unbounded_channel();
     let watch = WatchdogConfig {
         hold: hold.clone(),
@@ -159,6 +166,8 @@ async fn watch(
         escalations,
     };
     let watchdog = Watchdog::start(watch).map_err(cannot_start("a thread"))?;
+
+    // Wait for the command, and then for the processes that it has left behind. The hold has to cover both.
     let mut lost = hold.lost().fuse();
     let mut requested = hold.revocation_requested().fuse();
     let mut outranked = Box::pin(output.when_outranked(hold).fuse());
@@ -199,12 +208,16 @@ async fn watch(
             },
         }
     }
+
+    // No process may go on beside the next holder.
     let was_lost = !hold.is_valid();
     let escalation = watchdog.stop();
     let was_lost = was_lost || escalation == Escalation::Killed;
     if was_lost {
         job.processes.kill();
     }
+
+    // If we have cut the work short, the exit code has to say so.
     let was_told = job.processes.end_request().is_some();
     let was_killed = job.killed.is_some();
     let exit = match Exit::of(job.finish(signals)?) {

@@ -62,6 +62,7 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         Ok(queues) => queues,
         Err(failure) => return failure.message,
     };
+
     // The keys of sessions tell the identities of candidates. The user may not be allowed to read them. If the first
     // watch covers them, no second one is needed.
     let beside = Sessions::prefix("");
@@ -69,6 +70,7 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         true => None,
         false => reader.watch(&beside, revision).await.ok(),
     };
+
     let mut known = revision;
     loop {
         let (response, essential) = tokio::select! {
@@ -82,6 +84,8 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         if let Ok(Some(response)) = &response {
             known = known.max(response.header().map_or(0, |header| header.revision()));
         }
+
+        // Go on without the keys of sessions if etcd refuses them. Any other failure ends both watches.
         let refused =
             matches!(&response, Ok(Some(response)) if response.canceled() && response.compact_revision() == 0);
         match events(reader, response, revision) {

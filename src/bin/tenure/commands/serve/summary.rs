@@ -160,6 +160,8 @@ impl Summary {
         self.follow_holds(&listed, now);
         self.follows = away.is_none();
         self.count(&listed, now);
+
+        // A row that has not changed is shared with the previous summary.
         let mut rows = BTreeMap::new();
         let mut findings = Vec::new();
         for listed in &listed {
@@ -169,11 +171,14 @@ impl Summary {
             rows.insert(row.name.clone(), known.unwrap_or_else(|| Arc::new(row)));
         }
         self.rows.clone_from(&rows);
+
+        // Forget former names, so that generated names cannot fill the memory.
         let many = self.names.len() > rows.len() + FORMER_NAMES;
         self.names.retain(|name, past| {
             let is_listed = rows.contains_key(name);
             past.is_kept(is_listed, now) && (is_listed || !many)
         });
+
         findings.truncate(FINDINGS);
         let leases = listed.iter().filter_map(|listed| listed.holders().next()).filter_map(|holder| {
             let lease = holder.waiter.lease();
@@ -277,11 +282,13 @@ impl Summary {
         if let Some(finding) = row.job.as_ref().and_then(JobReport::finding) {
             find(finding);
         }
+
         // Keys that keep nobody waiting may be other data, and an alert for them would never end.
         let is_in_use = listed.without_lease().count() < row.holding + row.waiting;
         if let Some(warning) = listed.without_lease().find_map(Place::warning).filter(|_| is_in_use) {
             find(warning);
         }
+
         // Leaders and members stay for as long as they run, and partitions move many at once.
         let past = self.names.get(&row.name).filter(|_| row.group.is_none() && row.kind != "election");
         // A replica may keep its number for as long as it runs.
@@ -296,11 +303,13 @@ impl Summary {
                 find(format!("held for {age} s; the longest of the last holds took {longest} s"));
             }
         }
+
         if let Some(before) = past.and_then(|past| past.waiting.iter().rev().nth(11))
             && row.waiting >= FEW.max(2 * before)
         {
             find(format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
         }
+
         // Each number of a pool is a lock of its own.
         let holders = listed.holders().take(if row.kind == POOL { usize::MAX } else { 1 });
         let mut leases = holders.filter_map(|holder| model.lease(holder.waiter.lease()));

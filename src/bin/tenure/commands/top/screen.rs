@@ -86,6 +86,7 @@ impl Screen {
             ]);
             row.style(selected(at == cursor))
         });
+
         let sorted = |column| if view.sort == column { Modifier::UNDERLINED } else { Modifier::empty() };
         let head = Row::new([
             Cell::from("NAME").style(sorted(Sort::Name)),
@@ -108,6 +109,8 @@ impl Screen {
             Constraint::Length(7),
         ];
         frame.render_widget(Table::new(rows, widths).header(head.style(Modifier::BOLD)), area);
+
+        // The caller asks etcd only for the leases that are on the screen.
         names.iter().filter_map(|listed| listed.holders().next()).map(|place| place.waiter.lease()).collect()
     }
 
@@ -119,6 +122,7 @@ impl Screen {
         let [title, job, area] =
             Layout::vertical([Constraint::Length(1), Constraint::Length(height), Constraint::Min(0)]).areas(area);
         frame.render_widget(Paragraph::new(facts), job);
+
         let places: Vec<&Place> = listed.iter().flat_map(Listed::places).collect();
         let (visible, cursor) = view.places(places.len(), lines(area));
         let state = match &listed {
@@ -132,6 +136,7 @@ impl Screen {
             None => "nobody holds it and nobody waits".to_owned(),
         };
         frame.render_widget(Line::raw(format!("{}: {state}", printable(name))), title);
+
         let rows = places[visible.clone()].iter().enumerate().map(|(at, place)| {
             let lease = left(place, model).map_or_else(dash, |(granted, left)| format!("{left} of {granted}"));
             let row = Row::new([
@@ -148,6 +153,7 @@ impl Screen {
             ]);
             row.style(selected(at == cursor))
         });
+
         let head = Row::new([
             right("#".into()),
             Cell::from(""),
@@ -173,6 +179,7 @@ impl Screen {
             Constraint::Fill(3),
         ];
         frame.render_widget(Table::new(rows, widths).header(head.style(Modifier::BOLD)), area);
+
         places[visible].iter().map(|place| place.waiter.lease()).collect()
     }
 
