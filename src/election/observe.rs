@@ -35,7 +35,7 @@ use crate::session::{Core, Session};
 use etcd_client::{self, EventType, GetOptions, GetResponse, WatchOptions, WatchResponse, WatchStream};
 
 /// How many observations wait for a slow consumer. After that, it gets only the present one.
-const BACKLOG: usize = 1_024;
+const MAX_PENDING_OBSERVATIONS: usize = 1_024;
 
 /// A stream of [`Observation`]s. [`Election::observe`](super::Election::observe) returns it.
 #[must_use = "a stream does nothing unless it is polled"]
@@ -132,7 +132,7 @@ impl From<CallError> for Break {
 
 impl Observer {
     fn new(requests: Requests, silence: Duration, name: Arc<Name>) -> (Self, Observations) {
-        let (consumer, seen) = mpsc::channel(BACKLOG);
+        let (consumer, seen) = mpsc::channel(MAX_PENDING_OBSERVATIONS);
         let epoch = requests.kv.epoch();
         let observer = Self {
             requests,

@@ -14,7 +14,7 @@ use crate::name::{Key, Revision};
 
 /// When a key was last seen, if no reply has shown it since the watch stream was interrupted. It is older than every
 /// revision.
-pub(super) const UNSEEN: Revision = 0;
+pub(super) const UNSEEN_REVISION: Revision = 0;
 
 #[derive(Default)]
 pub(super) struct Line {
@@ -146,7 +146,7 @@ impl Line {
         }
         self.index.retain(|key, _| is_own(key));
         for known in self.index.values_mut() {
-            known.seen = UNSEEN;
+            known.seen = UNSEEN_REVISION;
         }
         self.complete = PerLane::default();
         self.deleted = HashMap::new();
@@ -184,9 +184,9 @@ impl Line {
         self.index.get(key).map(|known| known.listed.created)
     }
 
-    /// Returns the newest revision at which a key is known to have existed, or [`UNSEEN`].
+    /// Returns the newest revision at which a key is known to have existed, or [`UNSEEN_REVISION`].
     pub(super) fn seen(&self, key: &Key) -> Revision {
-        self.index.get(key).map_or(UNSEEN, |known| known.seen)
+        self.index.get(key).map_or(UNSEEN_REVISION, |known| known.seen)
     }
 
     pub(super) fn is_handed_over(&self, key: &Key) -> bool {

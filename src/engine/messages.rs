@@ -17,7 +17,7 @@ pub(crate) type RequestId = u64;
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The limit of a list that has none.
-pub(crate) const ALL: usize = usize::MAX;
+pub(crate) const NO_LIST_LIMIT: usize = usize::MAX;
 
 /// Returns whether a write of the session key at the revision `written` proves that etcd's history was rewound. The session
 /// knew the revision `known` when it sent the request. Within one history, every write has a new revision. A session key that
@@ -235,7 +235,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) const EVERYONE: Self = Self { until: Revision::MAX, limit: ALL, values: true, as_of: None };
+    pub(crate) const EVERYONE: Self = Self { until: Revision::MAX, limit: NO_LIST_LIMIT, values: true, as_of: None };
 }
 
 /// How a place enters.

@@ -24,7 +24,7 @@ use crate::error::Loss;
 use crate::name::{Key, KeyNumbers, Name, Revision};
 
 /// How often a try is repeated if the queue changes meanwhile.
-const TRIES: u8 = 3;
+const MAX_TRY_REPEATS: u8 = 3;
 
 /// What all queues of an engine share.
 pub(super) struct Context {

@@ -8,7 +8,7 @@ use etcd_client::{
     SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 
-use super::messages::{ALL, EnterMode, Listed, Listing, Op, Reply, Request, Selection};
+use super::messages::{EnterMode, Listed, Listing, NO_LIST_LIMIT, Op, Reply, Request, Selection};
 use super::rule::Lane;
 use super::value::Value;
 use crate::kind::Kind;
@@ -121,7 +121,7 @@ impl Request {
         let mut otherwise = vec![find(key), find(self.config.session_key.as_bytes())];
         match mode {
             // A try is decided by this reply, also if an earlier request has created its key.
-            EnterMode::Listing(ALL) => otherwise.push(self.list(ALL)),
+            EnterMode::Listing(NO_LIST_LIMIT) => otherwise.push(self.list(NO_LIST_LIMIT)),
             EnterMode::IfNoneAfter(_) => otherwise.push(self.list_holders()),
             EnterMode::Listing(_) | EnterMode::WithoutList => {}
         }
@@ -149,7 +149,7 @@ impl Request {
             EnterMode::WithoutList => vec![put],
             EnterMode::Listing(limit) => vec![self.list(limit), put],
             // The condition has read the same keys.
-            EnterMode::IfNoneAfter(_) => vec![self.list(ALL), put],
+            EnterMode::IfNoneAfter(_) => vec![self.list(NO_LIST_LIMIT), put],
         }
     }
 
@@ -193,7 +193,7 @@ impl Request {
 
     fn select(&self, &Selection { until, limit, as_of, .. }: &Selection) -> GetOptions {
         let options = self.range(limit).with_revision(as_of.unwrap_or(0));
-        if limit == ALL {
+        if limit == NO_LIST_LIMIT {
             return options;
         }
         options.with_max_create_revision(until).with_sort(SortTarget::Create, SortOrder::Descend)

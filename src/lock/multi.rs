@@ -56,7 +56,7 @@ pub struct MultiGuard {
 }
 
 /// How many locks a call tries at the same time. The session sends no more requests at once.
-const TOGETHER: usize = Limits::USUAL.in_flight_permits;
+const CONCURRENT_TRIES: usize = Limits::USUAL.in_flight_permits;
 
 /// How long to wait for all of them.
 #[derive(Clone, Copy)]
@@ -277,10 +277,10 @@ impl Gathered {
         // Up to here, names are locked one by one. The first always is, so of two calls with the same names only one tries the others.
         let mut singly_until = 1;
         // How many names to try next.
-        let mut width = TOGETHER;
+        let mut width = CONCURRENT_TRIES;
         while let rest @ [next, ..] = &mutexes[self.guards.len()..] {
             let tried = &rest[..width.min(rest.len())];
-            width = TOGETHER;
+            width = CONCURRENT_TRIES;
             if tried.len() <= 1 || self.guards.len() < singly_until {
                 let Some(guard) = unless_lost(&self.guards, wait.lock(next)).await?? else { return Ok(None) };
                 self.add(guard);

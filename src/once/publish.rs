@@ -24,10 +24,10 @@ use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
 
 /// A new lease of the status lives longer than it has to, by one part in so many. Until that part has passed, changes
 /// keep the lease. The job's records are swept as often.
-const SPARE: u32 = 8;
+const LEASE_SLACK_DIVISOR: u32 = 8;
 
 /// The first success of a job is kept shorter than later ones, by this factor. Generated names would pile up otherwise.
-const FIRST_SUCCESS: u32 = 10;
+const FIRST_SUCCESS_DIVISOR: u32 = 10;
 
 /// If a status is kept for less, so is its first success. No daily job is forgotten so soon.
 const BRIEF_STATUS_THRESHOLD: Duration = Duration::from_secs(60);
@@ -97,7 +97,9 @@ impl StatusSwap {
     /// Returns whether a change adds a try long after the last sweep. Or long before it, by a clock that was wrong.
     fn begins_sweep(&self, before: &JobStatus, after: &JobStatus) -> bool {
         let token = |status: &JobStatus| status.last_try().map(JobTry::token);
-        let is_near = |swept: Date| self.now.since(swept).max(swept.since(self.now)) < self.records.keep_status / SPARE;
+        let is_near = |swept: Date| {
+            self.now.since(swept).max(swept.since(self.now)) < self.records.keep_status / LEASE_SLACK_DIVISOR
+        };
         token(before) != token(after) && !before.swept.is_some_and(is_near)
     }
 
@@ -108,13 +110,13 @@ impl StatusSwap {
         let least_ttl = |status: &JobStatus| match (status.succeeded(), status.succeeded_before) {
             (None, _) => Duration::ZERO,
             (Some(_), None) if needed.since(self.now) < BRIEF_STATUS_THRESHOLD => Duration::ZERO,
-            (Some(_), None) => self.records.keep_success / FIRST_SUCCESS,
+            (Some(_), None) => self.records.keep_success / FIRST_SUCCESS_DIVISOR,
             (Some(_), Some(_)) => self.records.keep_success,
         };
         let kept_lease = old_lease.filter(|_| status.expires >= needed && least_ttl(before) == least_ttl(&status));
         let lease = kept_lease.unwrap_or_else(random_id);
         if kept_lease.is_none() {
-            status.expires = needed.plus(needed.since(self.now) / SPARE);
+            status.expires = needed.plus(needed.since(self.now) / LEASE_SLACK_DIVISOR);
             let ttl = status.expires.since(self.now).max(least_ttl(&status));
             self.unused.push(lease);
             self.records.grant(lease, ttl).await?;

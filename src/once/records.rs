@@ -28,10 +28,10 @@ const TRIES: &str = "try";
 const STATUS: &str = "job";
 
 /// How many records the sweep reads at once.
-const PAGE: i64 = 1_000;
+const RECORDS_PER_PAGE: i64 = 1_000;
 
 /// How many records the sweep deletes at once.
-const AT_ONCE: usize = 32;
+const CONCURRENT_DISCARDS: usize = 32;
 
 /// Reads and deletes the keys of one job.
 #[derive(Clone)]
@@ -134,11 +134,12 @@ impl JobRecords {
             let end = format!("{}0", &prefix[..prefix.len() - 1]);
             let mut from = prefix.into_bytes();
             loop {
-                let page = read(&self.core, &from, GetOptions::new().with_range(&*end).with_limit(PAGE)).await?;
+                let page =
+                    read(&self.core, &from, GetOptions::new().with_range(&*end).with_limit(RECORDS_PER_PAGE)).await?;
                 let has_expired =
                     |record: &&KeyValue| Expiry::of(record, self.now(), term_of(page.header())) == Expiry::Passed;
                 let expired: Vec<_> = page.kvs().iter().filter(has_expired).collect();
-                for some in expired.chunks(AT_ONCE) {
+                for some in expired.chunks(CONCURRENT_DISCARDS) {
                     try_join_all(some.iter().map(|record| self.discard(record))).await?;
                 }
                 let Some(last) = page.kvs().last().filter(|_| page.more()) else { break };

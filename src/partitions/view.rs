@@ -26,7 +26,7 @@ const JOIN_PAUSE: Duration = Duration::from_millis(250);
 
 /// How many times as long as it takes to make sense of a read the next one has to wait, so that large fleets on slow
 /// machines have time for their work; and how long that is at most.
-const REST: u32 = 20;
+const READ_PAUSE_FACTOR: u32 = 20;
 const LONGEST_READ_PAUSE: Duration = Duration::from_secs(1);
 
 /// A member by what does not change while its lease lives: the lease, and the number of its key.
@@ -147,7 +147,8 @@ impl Views {
             let found = self.watch.next().await?;
             let begun = Instant::now();
             let view = View::new(&self.name, self.count, found);
-            self.not_before = Instant::now() + (begun.elapsed() * REST).clamp(READ_PAUSE, LONGEST_READ_PAUSE);
+            self.not_before =
+                Instant::now() + (begun.elapsed() * READ_PAUSE_FACTOR).clamp(READ_PAUSE, LONGEST_READ_PAUSE);
             let joined = view.members.last().map_or(0, MemberInfo::joined);
             let act_by = *self.act_by.get_or_insert(begun + LONGEST_READ_PAUSE);
             if joined <= self.joined || begun >= act_by {

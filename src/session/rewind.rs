@@ -16,7 +16,7 @@ use crate::name::Revision;
 use etcd_client::{KeyValue, LeaseTimeToLiveOptions};
 
 /// Limits the memory of a session that registers ever new keys.
-const CHANGES: usize = 256;
+const MAX_REMEMBERED_CHANGES: usize = 256;
 
 impl Core {
     /// Remembers that `key` no longer has any state from before the revision `at`.
@@ -24,7 +24,7 @@ impl Core {
         let mut changes = lease.changes();
         let known = changes.get(key.as_bytes()).copied();
         changes.insert(key.as_bytes().into(), at.max(known.unwrap_or(0)));
-        if known.is_none() && changes.len().is_multiple_of(CHANGES) {
+        if known.is_none() && changes.len().is_multiple_of(MAX_REMEMBERED_CHANGES) {
             let core = self.clone();
             let lease = lease.clone();
             // A snapshot that lacks one of these changes also lacks the rewrite of the session key.

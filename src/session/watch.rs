@@ -25,11 +25,11 @@ use crate::sync::lock;
 
 /// How long a watch stays open when nobody needs it, and how many such watches there may be.
 const IDLE_WATCH_TIMEOUT: Duration = Duration::from_secs(1);
-const LINGERING: usize = 64;
+const MAX_IDLE_WATCHES: usize = 64;
 
 /// A watch that nobody needs is closed after more deletions than this. The first deletion is that of the session's own
 /// key, which the session may use again.
-const UNHEARD: u8 = 1;
+const MAX_IDLE_DELETIONS: u8 = 1;
 
 /// Waits for a key. It is called in the stream's own task, so it must not block.
 pub(crate) trait Watcher: Send + Sync {
@@ -149,7 +149,7 @@ impl Watches {
         watch.idle_since = Some(since);
         state.idle.push_back((since, key.clone()));
         // Wake the stream, so that it closes the watch in time.
-        if state.idle.len() == 1 || state.idle.len() > LINGERING {
+        if state.idle.len() == 1 || state.idle.len() > MAX_IDLE_WATCHES {
             drop(state);
             self.wake.notify_one();
         }
@@ -270,7 +270,7 @@ impl Watches {
         let watch = state.watches.get_mut(&key).expect("an id is forgotten with its watch");
         let notice = update(&key, watch);
         let watchers = watch.watchers.clone();
-        if watch.unheard > UNHEARD {
+        if watch.unheard > MAX_IDLE_DELETIONS {
             state.surplus.push(id);
             state.forget(&key);
         } else if matches!(notice, Notice::Denied { .. }) {
@@ -300,7 +300,7 @@ impl WatchTable {
     fn tidy(&mut self, now: Instant) -> Option<i64> {
         while self.surplus.is_empty() {
             let (since, _) = self.idle.front()?;
-            if now.duration_since(*since) < IDLE_WATCH_TIMEOUT && self.idle.len() <= LINGERING {
+            if now.duration_since(*since) < IDLE_WATCH_TIMEOUT && self.idle.len() <= MAX_IDLE_WATCHES {
                 return None;
             }
             let (since, key) = self.idle.pop_front()?;

@@ -14,7 +14,7 @@ use super::plan::{Front, MEMBER_TIMEOUT, POLL_INTERVAL, Plan};
 use super::port::Port;
 
 /// How often a start is tried when somebody else is faster to take the ports.
-const TRIES: usize = 5;
+const MAX_START_TRIES: usize = 5;
 
 impl Etcd {
     pub(super) async fn launch(members: usize, flags: &[&str], front: &mut Front<'_>) -> Result<Self> {
@@ -25,7 +25,9 @@ impl Etcd {
             let etcd = Self::prepare(&binary, members, flags, front)?;
             match etcd.bring_up().await {
                 // A program that knows nothing of the reservation may take a port before etcd does.
-                Err(Error::Exited { log, .. }) if log.contains("address already in use") && tries < TRIES => tries += 1,
+                Err(Error::Exited { log, .. }) if log.contains("address already in use") && tries < MAX_START_TRIES => {
+                    tries += 1
+                }
                 outcome => return outcome.map(|()| etcd),
             }
         }

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::net::TcpSocket;
 
-const FIRST: u16 = 10_000;
-const COUNT: u16 = 20_000;
+const FIRST_PORT: u16 = 10_000;
+const PORT_COUNT: u16 = 20_000;
 
 /// A reserved port. No process can reserve it again until this value is dropped.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ impl Port {
     pub(crate) fn reserve() -> io::Result<Self> {
         // Processes that start one after the other, as parallel tests do, begin well apart.
         static NEXT: LazyLock<AtomicU32> = LazyLock::new(|| AtomicU32::new(std::process::id().wrapping_mul(64)));
-        for _ in 0..COUNT {
-            let next = NEXT.fetch_add(1, Ordering::Relaxed) % u32::from(COUNT);
-            match Self::at(FIRST + u16::try_from(next).expect("the remainder is less than a u16")) {
+        for _ in 0..PORT_COUNT {
+            let next = NEXT.fetch_add(1, Ordering::Relaxed) % u32::from(PORT_COUNT);
+            match Self::at(FIRST_PORT + u16::try_from(next).expect("the remainder is less than a u16")) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 outcome => return outcome,
             }

@@ -15,7 +15,7 @@ use crate::files;
 use crate::process::terminal;
 
 /// How often a request may fail. A connection can break under it, and an election takes a moment.
-const TRIES: u32 = 5;
+const MAX_REQUEST_TRIES: u32 = 5;
 
 /// A client, which connects with its first call. With a password, it logs in at once.
 pub(crate) async fn client(common: &Common) -> Result<Client, Failure> {
@@ -38,7 +38,7 @@ pub(crate) async fn answer<T>(
         // Longer each time, in case the whole cluster is slow.
         let Ok(Some(answer)) = timeout(limit / 20 * tries, asked.next()).await else { continue };
         match answer.map_err(|error| Failure::of_client(endpoints, error)) {
-            Err(failure) if failure.code == UNREACHABLE && tries < TRIES && begun.elapsed() < limit => {
+            Err(failure) if failure.code == UNREACHABLE && tries < MAX_REQUEST_TRIES && begun.elapsed() < limit => {
                 sleep(Duration::from_millis(50) * tries).await;
             }
             answer => return answer,

@@ -103,19 +103,26 @@ impl From<io::Error> for Failure {
 }
 
 fn code_of(error: &Error) -> u8 {
-    const CANCELLED: i32 = 1;
-    const UNKNOWN: i32 = 2;
-    const DEADLINE_EXCEEDED: i32 = 4;
+    const GRPC_CANCELLED: i32 = 1;
+    const GRPC_UNKNOWN: i32 = 2;
+    const GRPC_DEADLINE_EXCEEDED: i32 = 4;
     /// Servers other than etcd answer with this.
-    const UNIMPLEMENTED: i32 = 12;
-    const INTERNAL: i32 = 13;
-    const UNAVAILABLE: i32 = 14;
+    const GRPC_UNIMPLEMENTED: i32 = 12;
+    const GRPC_INTERNAL: i32 = 13;
+    const GRPC_UNAVAILABLE: i32 = 14;
     match error {
         Error::InvalidName { .. } | Error::InvalidOption { .. } => USAGE,
         Error::Lost(_) => LOST,
         Error::Unknown
         | Error::Etcd {
-            code: CANCELLED | UNKNOWN | DEADLINE_EXCEEDED | UNIMPLEMENTED | INTERNAL | UNAVAILABLE, ..
+            code:
+                GRPC_CANCELLED
+                | GRPC_UNKNOWN
+                | GRPC_DEADLINE_EXCEEDED
+                | GRPC_UNIMPLEMENTED
+                | GRPC_INTERNAL
+                | GRPC_UNAVAILABLE,
+            ..
         } => UNREACHABLE,
         _ => OTHER,
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 pub(crate) const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many lines can wait. Further ones are dropped.
-const CAPACITY: usize = 10_000;
+const MAX_PENDING_LINES: usize = 10_000;
 
 /// The lines that are not written completely. While there is one, a thread is writing.
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
@@ -22,7 +22,7 @@ static ALL_WRITTEN: Condvar = Condvar::new();
 pub(crate) fn print(line: String) {
     let mut waiting = lines();
     let is_stalled = !waiting.is_empty();
-    if waiting.len() < CAPACITY {
+    if waiting.len() < MAX_PENDING_LINES {
         waiting.push_back(line);
     }
     drop(waiting);

@@ -10,11 +10,11 @@
 
 use std::sync::Arc;
 
-use super::{Context, Place, Queue, Stage, Step, TRIES};
+use super::{Context, MAX_TRY_REPEATS, Place, Queue, Stage, Step};
 use crate::engine::line::Span;
 use crate::engine::messages::{
-    ALL, End, EnterMode, Failure, Listed, Listing, LockRequest, Op, Output, PlaceEvent, PlaceId, Reply, Request,
-    WaitMode,
+    End, EnterMode, Failure, Listed, Listing, LockRequest, NO_LIST_LIMIT, Op, Output, PlaceEvent, PlaceId, Reply,
+    Request, WaitMode,
 };
 use crate::engine::rule::Lane;
 use crate::error::Loss;
@@ -34,8 +34,8 @@ impl Queue {
         context.numbers.date(number, taken_at);
         let (step, tries) = match mode {
             WaitMode::Wait => (Step::Enter, None),
-            WaitMode::Try => (Step::Try(0), Some(TRIES)),
-            WaitMode::TryAfterList => (Step::Peek(rule.holders_and(1)), Some(TRIES)),
+            WaitMode::Try => (Step::Try(0), Some(MAX_TRY_REPEATS)),
+            WaitMode::TryAfterList => (Step::Peek(rule.holders_and(1)), Some(MAX_TRY_REPEATS)),
         };
         let place = Place {
             key: key.clone(),
@@ -85,7 +85,7 @@ impl Queue {
             let limit = context.config.limits.list.max(place.rule.permits as usize);
             let is_alike = |(_, first)| place.rule.is_exclusive() && self.places[&first].rule == place.rule;
             let op = match place.step {
-                Step::Enter if place.tries.is_some() => enter(EnterMode::Listing(ALL)),
+                Step::Enter if place.tries.is_some() => enter(EnterMode::Listing(NO_LIST_LIMIT)),
                 // It has to wait for another place of the session in any case.
                 Step::Enter if self.first().is_some_and(is_alike) => enter(EnterMode::WithoutList),
                 // A list that would be cut off is not worth its cost.
@@ -208,7 +208,7 @@ impl Queue {
             self.place(id).follows = leaving.map(|listed| self.owners[&listed.key]).collect();
         }
         let step = match &mut self.place(id).tries {
-            _ if listing.cut.is_some() => Step::Peek(ALL),
+            _ if listing.cut.is_some() => Step::Peek(NO_LIST_LIMIT),
             Some(left @ 1..) => {
                 *left -= 1;
                 Step::Try(listing.at)

@@ -5,7 +5,7 @@
 //! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
 
 use super::{Context, Facts, Part, Place, Queue, Stage};
-use crate::engine::line::{Absence, Span, UNSEEN};
+use crate::engine::line::{Absence, Span, UNSEEN_REVISION};
 use crate::engine::messages::{
     Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request, Selection,
 };
@@ -97,7 +97,7 @@ impl Queue {
         }
         if let Some(&id) = self.owners.get(key) {
             let Place { taken_at, stage, .. } = *self.places[&id];
-            let doubted = self.line.created(key).filter(|_| self.line.seen(key) == UNSEEN);
+            let doubted = self.line.created(key).filter(|_| self.line.seen(key) == UNSEEN_REVISION);
             // An earlier key of this name has outlived its deletion. In an older reply, it is a key like any other.
             if (listed.created..=at).contains(&taken_at) || Some(listed.created) < doubted {
                 context.outputs.push(Output::EndLease(Loss::Rewound));
@@ -198,7 +198,7 @@ impl Queue {
         self.ask(context, None);
         for (id, place) in &mut self.places {
             if matches!(place.stage, Stage::Waits(_) | Stage::Holds) {
-                self.waits.unwatched[place.rule.lane()] = Some(UNSEEN);
+                self.waits.unwatched[place.rule.lane()] = Some(UNSEEN_REVISION);
             }
             if place.stage == Stage::Holds {
                 context.tell(*id, PlaceEvent::Doubted);

@@ -16,7 +16,7 @@ use crate::engine::messages::{
 use crate::error::Loss;
 
 /// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
-const CHUNKS: usize = 2;
+const CONCURRENT_DELETIONS: usize = 2;
 
 impl Queue {
     pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_off: HandOff) {
@@ -58,7 +58,7 @@ impl Queue {
         loop {
             let (keys, voids) = if !self.exits.voiding.is_empty() {
                 (&mut self.exits.voiding, true)
-            } else if !self.exits.plain.is_empty() && self.exits.chunks.len() < CHUNKS {
+            } else if !self.exits.plain.is_empty() && self.exits.chunks.len() < CONCURRENT_DELETIONS {
                 (&mut self.exits.plain, false)
             } else {
                 return;

@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 use std::mem::take;
 
 use super::{Context, PendingRead, Place, Queue, Stage};
-use crate::engine::line::{Span, UNSEEN};
+use crate::engine::line::{Span, UNSEEN_REVISION};
 use crate::engine::messages::{Listed, Op, Output, PlaceEvent, PlaceId, Selection};
 use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::name::{Key, Revision};
@@ -310,7 +310,7 @@ impl Queue {
         for lane in Lane::BOTH {
             let Some(since) = self.waits.unwatched[lane] else { continue };
             // Nobody waits for this watch, so it may begin in the past.
-            self.watch_lane(context, lane, (since != UNSEEN).then_some(since));
+            self.watch_lane(context, lane, (since != UNSEEN_REVISION).then_some(since));
             match self.cover(&self.own[lane], since) {
                 Cover::Whole => self.waits.unwatched[lane] = None,
                 Cover::Late => self.read(context, id, Op::ListOwn(lane)),

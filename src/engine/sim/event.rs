@@ -2,7 +2,7 @@
 
 use super::etcd;
 use super::stream::StreamState;
-use super::world::{CLUSTER, Packet, World};
+use super::world::{CLUSTER_ID, Packet, World};
 use crate::engine::Engine;
 use crate::engine::messages::{Failure, HandOff, Notice, Op, Reply, WaitMode};
 use crate::engine::retry_tokens::RetryTokens;
@@ -218,7 +218,7 @@ impl World {
     fn watch(&mut self, s: usize, w: usize, lag: Revision) {
         let session = &mut self.sessions[s];
         if let Some(at) = session.stream.advance(w, &self.etcd.store, lag) {
-            session.history.reach(session.watched_history, CLUSTER, at);
+            session.history.reach(session.watched_history, CLUSTER_ID, at);
             session.idle_reads = 0;
             self.pass_notices(s);
         }

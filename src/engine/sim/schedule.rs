@@ -12,7 +12,7 @@ use crate::engine::messages::{Failure, HandOff, WaitMode};
 use crate::engine::retry_tokens::RetryKind;
 
 /// For so many steps things may go wrong.
-const STORM: usize = 250;
+const STORM_STEPS: usize = 250;
 
 /// A run that takes longer goes round in circles.
 const MAX_STEPS: usize = 20_000;
@@ -20,7 +20,7 @@ const MAX_STEPS: usize = 20_000;
 impl World {
     /// Runs to the end from a seed, and writes down what happens.
     pub(super) fn explore(&mut self, seed: u64, schedule: &mut Vec<Event>) {
-        self.run(&mut Rng::with_seed(seed), STORM, schedule);
+        self.run(&mut Rng::with_seed(seed), STORM_STEPS, schedule);
     }
 
     /// Runs a list, without what cannot happen, and then calmly to the end.

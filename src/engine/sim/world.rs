@@ -22,7 +22,7 @@ use crate::session::watch::Scope;
 use crate::testing::fake::model::Model;
 
 /// An operator who restores a snapshot does not always make another cluster: the harder case.
-pub(super) const CLUSTER: u64 = 1;
+pub(super) const CLUSTER_ID: u64 = 1;
 
 pub(in crate::engine) struct World {
     pub(super) plan: Plan,
@@ -184,7 +184,7 @@ impl World {
 
     /// A linearizable reply reaches a session.
     pub(super) fn hear(&mut self, s: usize, sent: History, revision: Revision) {
-        if self.sessions[s].history.hear(&sent, CLUSTER, revision) {
+        if self.sessions[s].history.hear(&sent, CLUSTER_ID, revision) {
             self.leave_history(s);
         }
     }

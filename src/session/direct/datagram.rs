@@ -4,9 +4,9 @@ use crate::name::{Key, Revision};
 
 /// What every datagram begins with.
 const MAGIC: [u8; 4] = *b"tnr1";
-const QUESTION: u8 = 1;
-const RECEIPT: u8 = 2;
-pub(crate) const LENGTH: usize = 61;
+const QUESTION_TAG: u8 = 1;
+const RECEIPT_TAG: u8 = 2;
+pub(crate) const DATAGRAM_LENGTH: usize = 61;
 
 /// A key of one cluster, as datagrams name it. Who cannot read etcd cannot guess it, since keys contain a random lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,12 +61,12 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Datagram {
-    pub(crate) fn to_bytes(&self) -> [u8; LENGTH] {
+    pub(crate) fn to_bytes(&self) -> [u8; DATAGRAM_LENGTH] {
         let (kind, of, secret) = match self {
-            Self::Question(of) => (QUESTION, of, [0; 32]),
-            Self::Receipt(of, secret) => (RECEIPT, of, secret.0),
+            Self::Question(of) => (QUESTION_TAG, of, [0; 32]),
+            Self::Receipt(of, secret) => (RECEIPT_TAG, of, secret.0),
         };
-        let mut bytes = [0; LENGTH];
+        let mut bytes = [0; DATAGRAM_LENGTH];
         bytes[..4].copy_from_slice(&MAGIC);
         bytes[4] = kind;
         bytes[5..21].copy_from_slice(&of.key.0);
@@ -77,15 +77,15 @@ impl Datagram {
 
     /// Returns `None` for anything that [`to_bytes`](Self::to_bytes) does not produce.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
-        let bytes: &[u8; LENGTH] = bytes.try_into().ok()?;
+        let bytes: &[u8; DATAGRAM_LENGTH] = bytes.try_into().ok()?;
         let rest = bytes.strip_prefix(&MAGIC)?;
         let (kind, rest) = rest.split_first()?;
         let (key, rest) = rest.split_first_chunk()?;
         let (created, secret) = rest.split_first_chunk()?;
         let of = Use { key: KeyHash(*key), created: Revision::from_be_bytes(*created) };
         match *kind {
-            QUESTION if secret == [0; 32] => Some(Self::Question(of)),
-            RECEIPT => Some(Self::Receipt(of, Secret(*secret.first_chunk()?))),
+            QUESTION_TAG if secret == [0; 32] => Some(Self::Question(of)),
+            RECEIPT_TAG => Some(Self::Receipt(of, Secret(*secret.first_chunk()?))),
             _ => None,
         }
     }
@@ -99,10 +99,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_datagram_or_nothing(mut bytes in prop::collection::vec(any::<u8>(), 0..2 * LENGTH), kind in 0u8..4) {
+        fn any_bytes_are_a_datagram_or_nothing(mut bytes in prop::collection::vec(any::<u8>(), 0..2 * DATAGRAM_LENGTH), kind in 0u8..4) {
             prop_assert!(bytes.starts_with(&MAGIC) || Datagram::parse(&bytes).is_none());
             // Nearly right ones, too.
-            bytes.resize(LENGTH, 0);
+            bytes.resize(DATAGRAM_LENGTH, 0);
             bytes[..4].copy_from_slice(&MAGIC);
             bytes[4] = kind;
             if let Some(datagram) = Datagram::parse(&bytes) {

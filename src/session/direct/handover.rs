@@ -19,12 +19,12 @@ use crate::sync::lock;
 use crate::telemetry;
 
 /// How many questions are kept for one key. Usually there is one, but many readers can wait for the same writer.
-const QUESTIONS: usize = 64;
+const MAX_QUESTIONS_PER_KEY: usize = 64;
 
 /// How many releases are remembered for questions that come late, for how long, and how often each is told.
-const RELEASES: usize = 256;
+const MAX_REMEMBERED_RELEASES: usize = 256;
 const RELEASE_RETENTION: Duration = Duration::from_secs(2);
-const ANSWERS: usize = 64;
+const MAX_ANSWERS_PER_RELEASE: usize = 64;
 
 /// After this time a question is sent again. On its way through a network with address translation, an answer passes
 /// only for some seconds.
@@ -128,7 +128,7 @@ impl DirectHandover {
         let mut tables = self.lock();
         let is_asked = |released: &&mut Released| released.of == of && released.at.elapsed() <= RELEASE_RETENTION;
         if let Some(released) = tables.released.iter_mut().rev().find(is_asked) {
-            if released.answers == ANSWERS {
+            if released.answers == MAX_ANSWERS_PER_RELEASE {
                 return Err("limit");
             }
             released.answers += 1;
@@ -141,7 +141,7 @@ impl DirectHandover {
         if questions.contains(&(of.created, from)) {
             return Ok(());
         }
-        if questions.len() == QUESTIONS {
+        if questions.len() == MAX_QUESTIONS_PER_KEY {
             return Err("limit");
         }
         questions.push((of.created, from));
@@ -244,7 +244,9 @@ impl SealedKey {
         let questions = own.remove(&self.key);
         let asked: Vec<SocketAddr> =
             questions.into_iter().flatten().filter(|(about, _)| *about == created).map(|(_, from)| from).collect();
-        while released.len() == RELEASES || released.front().is_some_and(|oldest| now - oldest.at > RELEASE_RETENTION) {
+        while released.len() == MAX_REMEMBERED_RELEASES
+            || released.front().is_some_and(|oldest| now - oldest.at > RELEASE_RETENTION)
+        {
             released.pop_front();
         }
         released.push_back(Released { at: now, of, secret, answers: asked.len() });

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use super::datagram::LENGTH;
+use super::datagram::DATAGRAM_LENGTH;
 use super::handover::DirectHandover;
 use crate::error::Result;
 use crate::name::{Key, Revision};
@@ -16,7 +16,7 @@ use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 
 /// How many datagrams are processed in one period, so that a flood leaves time for renewals. The rest waits in the
 /// system's buffer, which drops what does not fit.
-const BUDGET: usize = 5_000;
+const DATAGRAMS_PER_PERIOD: usize = 5_000;
 const BUDGET_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until the session closes.
@@ -36,7 +36,7 @@ async fn receive(core: &Arc<Core>, exchange: &DirectHandover) {
     let mut period = Instant::now();
     let mut received = 0;
     // One byte more than a datagram may have, to see that it is too long.
-    let mut bytes = [0; LENGTH + 1];
+    let mut bytes = [0; DATAGRAM_LENGTH + 1];
     loop {
         let receipt = match socket.recv_from(&mut bytes).await {
             Ok((length, from)) => exchange.receive(&bytes[..length], from),
@@ -49,7 +49,7 @@ async fn receive(core: &Arc<Core>, exchange: &DirectHandover) {
         if period.elapsed() >= BUDGET_INTERVAL {
             period = Instant::now();
             received = 0;
-        } else if received == BUDGET {
+        } else if received == DATAGRAMS_PER_PERIOD {
             telemetry::datagram_refused("limit");
             sleep_until(period + BUDGET_INTERVAL).await;
         }

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) use system::{open, try_lock, try_lock_shared};
 
 /// The length of the secret in bytes.
-pub(crate) const SECRET: usize = 33;
+pub(crate) const SECRET_LENGTH: usize = 33;
 
 /// The pauses before a file that is locked is examined again. A supervisor may start a reaper while a large process, or a
 /// child of it, is still ending.
@@ -29,7 +29,7 @@ pub(crate) const MISMATCH: &str = "removed a lease file that proves nothing, so 
                                    written with another boot id or device number (before a reboot, in a sandbox, or outside a volume)";
 
 /// Anybody may write to the directory, so no more than this is read of a file.
-const LONGEST: u64 = 1024;
+const MAX_FILE_LENGTH: u64 = 1024;
 
 /// What is known of the owner of a file.
 pub(crate) enum Finding {
@@ -93,8 +93,8 @@ pub(crate) fn examine(path: &Path) -> io::Result<Finding> {
         locked => locked?,
     }
     let mut content = Vec::new();
-    (&file).take(LONGEST).read_to_end(&mut content)?;
-    if let Some((secret, identity)) = content.split_at_checked(SECRET) {
+    (&file).take(MAX_FILE_LENGTH).read_to_end(&mut content)?;
+    if let Some((secret, identity)) = content.split_at_checked(SECRET_LENGTH) {
         let id = lease_id(secret, &file)?;
         if lease_in_name(path) == Some(id) {
             let identity = String::from_utf8_lossy(identity).trim_end().to_owned();
@@ -102,7 +102,7 @@ pub(crate) fn examine(path: &Path) -> io::Result<Finding> {
         }
     }
     remove(path)?;
-    Ok(if content.len() < SECRET { Finding::Nothing } else { Finding::Mismatch })
+    Ok(if content.len() < SECRET_LENGTH { Finding::Nothing } else { Finding::Mismatch })
 }
 
 /// Removes a file, unless somebody else has done so.

@@ -14,11 +14,11 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::evidence::{self, SECRET};
+use super::evidence::{self, SECRET_LENGTH};
 use crate::sync::lock;
 
 /// A reaper can remove a new file before it is locked. Then the owner makes another.
-const TRIES: usize = 5;
+const MAX_CREATE_TRIES: usize = 5;
 
 /// The files of this process whose leases may live.
 static FILLED: Mutex<Vec<Arc<LeaseFile>>> = Mutex::new(Vec::new());
@@ -35,7 +35,7 @@ pub(crate) struct LeaseFile {
 impl LeaseFile {
     /// Creates an empty file in `dir`, and locks it.
     pub(super) fn create(dir: &Path) -> io::Result<Self> {
-        for _ in 1..TRIES {
+        for _ in 1..MAX_CREATE_TRIES {
             match Self::try_create(dir) {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::NotFound) => {}
                 created => return created,
@@ -47,7 +47,7 @@ impl LeaseFile {
     fn try_create(dir: &Path) -> io::Result<Self> {
         let random = || getrandom::u64().expect("the system has random numbers");
         let secret = format!("{:016x}{:016x}\n", random(), random());
-        assert_eq!(secret.len(), SECRET);
+        assert_eq!(secret.len(), SECRET_LENGTH);
         // The id depends on the inode, so the file begins under a name that stands for no lease.
         let lease = (random() >> 1).cast_signed();
         let path = evidence::path_of(dir, lease);

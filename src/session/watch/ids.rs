@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 /// How many requests may be unanswered on the stream of a server that takes ids. The client's channel takes 100, and
 /// the connection some 12,000 small unread frames.
-const UNANSWERED: usize = 32;
+const MAX_UNANSWERED_REQUESTS: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) enum Ids {
@@ -22,7 +22,7 @@ pub(super) enum Ids {
 impl Ids {
     /// How many requests may be unanswered.
     pub(super) fn unanswered(&self) -> usize {
-        if matches!(self, Self::AsProposed) { UNANSWERED } else { 1 }
+        if matches!(self, Self::AsProposed) { MAX_UNANSWERED_REQUESTS } else { 1 }
     }
 
     /// The server has created the watch `ours`, and calls it `theirs`.
@@ -67,7 +67,7 @@ mod tests {
         let mut ids = Ids::default();
         assert_eq!(ids.unanswered(), 1);
         ids.created(7, 7);
-        assert_eq!((ids.unanswered(), ids.ours(8), ids.close(8)), (UNANSWERED, Some(8), 8));
+        assert_eq!((ids.unanswered(), ids.ours(8), ids.close(8)), (MAX_UNANSWERED_REQUESTS, Some(8), 8));
     }
 
     #[test]

@@ -14,17 +14,17 @@ use super::lease::Leases;
 use super::store::{Change, KeyRange, Record, Records, Store, Write};
 use crate::name::Revision;
 
-const ASCEND: i32 = 1;
-const DESCEND: i32 = 2;
+const SORT_ASCEND: i32 = 1;
+const SORT_DESCEND: i32 = 2;
 
 /// What reads can be sorted by, after the key.
-const VERSION: i32 = 1;
-const CREATE: i32 = 2;
-const MODIFY: i32 = 3;
-const VALUE: i32 = 4;
+const SORT_BY_VERSION: i32 = 1;
+const SORT_BY_CREATE: i32 = 2;
+const SORT_BY_MODIFY: i32 = 3;
+const SORT_BY_VALUE: i32 = 4;
 
-const PUT: i32 = 0;
-const DELETE: i32 = 1;
+const EVENT_PUT: i32 = 0;
+const EVENT_DELETE: i32 = 1;
 
 impl Record {
     pub(super) fn to_kv(&self) -> PbKeyValue {
@@ -43,7 +43,7 @@ impl Change {
     pub(super) fn event(&self, before: Option<&Record>) -> PbEvent {
         let gone = || PbKeyValue { key: self.key.to_vec(), mod_revision: self.at, ..PbKeyValue::default() };
         PbEvent {
-            r#type: if self.after.is_some() { PUT } else { DELETE },
+            r#type: if self.after.is_some() { EVENT_PUT } else { EVENT_DELETE },
             kv: Some(self.after.as_ref().map_or_else(gone, |after| after.to_kv())),
             prev_kv: before.map(Record::to_kv),
         }
@@ -64,7 +64,7 @@ pub(super) fn check_range(request: &PbRangeRequest) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(empty_key());
     }
-    if !(0..=DESCEND).contains(&request.sort_order) || !(0..=VALUE).contains(&request.sort_target) {
+    if !(0..=SORT_DESCEND).contains(&request.sort_order) || !(0..=SORT_BY_VALUE).contains(&request.sort_target) {
         return Err(Status::invalid_argument("etcdserver: invalid sort option"));
     }
     Ok(())
@@ -133,7 +133,7 @@ pub(super) fn range(store: &Store, now: Revision, request: &PbRangeRequest) -> P
     let mut kvs: Vec<_> = found.into_iter().map(|record| record.to_kv()).collect();
     if request.keys_only {
         // etcd finds the keys without reading their values, unless these decide the order.
-        let hides_leases = store.hides_leases && request.sort_target != VALUE;
+        let hides_leases = store.hides_leases && request.sort_target != SORT_BY_VALUE;
         for kv in &mut kvs {
             kv.value.clear();
             kv.lease = if hides_leases { 0 } else { kv.lease };
@@ -151,18 +151,18 @@ fn is_wanted(request: &PbRangeRequest, record: &Record) -> bool {
 fn sort(found: &mut [&Arc<Record>], order: i32, target: i32) {
     let by = |a: &Record, b: &Record| -> Ordering {
         match target {
-            VERSION => a.version.cmp(&b.version),
-            CREATE => a.created.cmp(&b.created),
-            MODIFY => a.modified.cmp(&b.modified),
-            VALUE => a.value.cmp(&b.value),
+            SORT_BY_VERSION => a.version.cmp(&b.version),
+            SORT_BY_CREATE => a.created.cmp(&b.created),
+            SORT_BY_MODIFY => a.modified.cmp(&b.modified),
+            SORT_BY_VALUE => a.value.cmp(&b.value),
             _ => a.key.cmp(&b.key),
         }
     };
     match order {
-        DESCEND if target == 0 => found.sort_by_key(|record| Reverse(&record.key)),
-        DESCEND => found.sort_by(|a, b| by(b, a)),
+        SORT_DESCEND if target == 0 => found.sort_by_key(|record| Reverse(&record.key)),
+        SORT_DESCEND => found.sort_by(|a, b| by(b, a)),
         // They come in the order of their keys.
-        ASCEND.. => found.sort_by(|a, b| by(a, b)),
+        SORT_ASCEND.. => found.sort_by(|a, b| by(a, b)),
         _ if target != 0 => found.sort_by(|a, b| by(a, b)),
         _ => {}
     }

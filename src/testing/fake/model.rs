@@ -29,7 +29,7 @@ pub(crate) struct Model {
 }
 
 /// The only member.
-const MEMBER: u64 = 1;
+const MEMBER_ID: u64 = 1;
 
 /// The release whose behaviour this is.
 const VERSION: &str = "3.5.30";
@@ -41,7 +41,7 @@ impl Model {
 
     /// The header of a reply to a client.
     pub(crate) fn header(&self, revision: Revision) -> Option<PbResponseHeader> {
-        Some(PbResponseHeader { cluster_id: self.cluster, member_id: MEMBER, revision, raft_term: self.term })
+        Some(PbResponseHeader { cluster_id: self.cluster, member_id: MEMBER_ID, revision, raft_term: self.term })
     }
 
     fn header_now(&self) -> Option<PbResponseHeader> {
@@ -50,7 +50,7 @@ impl Model {
 
     pub(crate) fn status(&self) -> PbStatusResponse {
         let version = VERSION.to_owned();
-        let leader = MEMBER;
+        let leader = MEMBER_ID;
         let raft_term = self.term;
         PbStatusResponse { header: self.header_now(), version, leader, raft_term, ..PbStatusResponse::default() }
     }

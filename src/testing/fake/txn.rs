@@ -16,9 +16,9 @@ use super::store::{KeyRange, Record, Store, Write};
 /// etcd's default limit.
 const MAX_OPS: usize = 128;
 
-const EQUAL: i32 = 0;
-const GREATER: i32 = 1;
-const LESS: i32 = 2;
+const COMPARE_EQUAL: i32 = 0;
+const COMPARE_GREATER: i32 = 1;
+const COMPARE_LESS: i32 = 2;
 
 /// Which branch is taken, and by each transaction inside it. Decided before anything is written.
 pub(super) struct Path {
@@ -137,9 +137,9 @@ fn holds_for(record: Option<&Record>, compare: &PbCompare) -> bool {
         None => return false,
     };
     match compare.result {
-        EQUAL => order == Ordering::Equal,
-        GREATER => order == Ordering::Greater,
-        LESS => order == Ordering::Less,
+        COMPARE_EQUAL => order == Ordering::Equal,
+        COMPARE_GREATER => order == Ordering::Greater,
+        COMPARE_LESS => order == Ordering::Less,
         _ => order != Ordering::Equal,
     }
 }

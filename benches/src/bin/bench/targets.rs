@@ -223,7 +223,7 @@ impl Target {
 
 /// `crowd/mutex/5000` becomes `crowd/mutex/250`.
 fn with_few(case: &str) -> String {
-    format!("{}{}", case.trim_end_matches(|c: char| c.is_ascii_digit()), crowd::FEW)
+    format!("{}{}", case.trim_end_matches(|c: char| c.is_ascii_digit()), crowd::BASELINE_SESSIONS)
 }
 
 /// A target, and the figure of each of its cases.

@@ -27,7 +27,7 @@ const POLL: Duration = Duration::from_millis(250);
 /// For how long etcd must have had nothing to do.
 const CALM: Duration = Duration::from_secs(1);
 /// So many transactions from one probe to the next are no work: the bystander makes one.
-const FEW: f64 = 4.0;
+const MAX_IDLE_TRANSACTIONS: f64 = 4.0;
 /// An idle session tests its watch stream once in a TTL, with a read and a watch. So this share of them may be at it.
 const TESTING: f64 = 0.005;
 /// No hand-off begins after this time, and none may take longer.
@@ -108,12 +108,12 @@ fn has_lost(session: &Session, lease: i64) -> bool {
 /// Waits until all who still wait stand in the queue, and etcd is calm. Keeps in `busy` the probe that ends etcd's work.
 async fn settle(bench: &Bench, queue: &Queue, calls: &mut Calls, busy: &mut Probe) -> Result<()> {
     let mut last = busy.clone();
-    let idle = FEW + TESTING * calls.waiting() as f64;
+    let idle = MAX_IDLE_TRANSACTIONS + TESTING * calls.waiting() as f64;
     loop {
         sleep(POLL).await;
         let probe = bench.probe().await?;
         calls.collect()?;
-        let has_transactions = probe.transactions() - last.transactions() > FEW;
+        let has_transactions = probe.transactions() - last.transactions() > MAX_IDLE_TRANSACTIONS;
         let has_new_watches = (probe.watches() - busy.watches()).abs() > idle;
         if has_transactions || has_new_watches || probe.kv_requests_open() > idle {
             *busy = probe.clone();

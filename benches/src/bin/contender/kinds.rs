@@ -12,7 +12,7 @@ use crate::clock::{Nanos, now};
 use crate::distribution::Distribution;
 
 /// Locked together.
-const TOGETHER: usize = 3;
+const LOCKS_PER_SET: usize = 3;
 
 /// More than any of it takes.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ async fn everything(bench: &Bench, [ours, other, successor]: &[Session; 3]) -> R
     let semaphore = ours.semaphore(bench.name("semaphore"), 3);
     let owner = ours.mutex(bench.name("reentrant")).reentrant();
     let election = ours.election(bench.name("election"));
-    let names: [String; TOGETHER] = std::array::from_fn(|index| bench.name(&format!("together/{index}")));
+    let names: [String; LOCKS_PER_SET] = std::array::from_fn(|index| bench.name(&format!("together/{index}")));
     Ok([
         cycle(mutex.lock()).await?,
         cycle(rwlock.read()).await?,

@@ -17,10 +17,10 @@ use crate::failure::Failure;
 use crate::options::Scope;
 
 /// How many changes may wait until the model takes them in.
-const NEWS: usize = 256;
+const NEWS_CAPACITY: usize = 256;
 
 /// How many leases are asked for at once.
-const LEASES: usize = 16;
+const CONCURRENT_LEASE_READS: usize = 16;
 
 /// The model, and what keeps it up to date.
 pub(crate) struct Live {
@@ -38,7 +38,7 @@ impl Live {
     pub(crate) async fn start(common: &Common, scope: &Scope) -> Result<Self, Failure> {
         let reader = Reader::connect(common).await?;
         let snapshot = reader.all(scope).await?;
-        let (sender, news) = channel(NEWS);
+        let (sender, news) = channel(NEWS_CAPACITY);
         spawn_local(follow::follow(reader.clone(), scope.clone(), snapshot.revision, sender.clone()));
         let mut model = Model::new(&reader.namespace, Instant::now());
         model.is_all_queues = scope.all;
@@ -80,7 +80,7 @@ impl Live {
         if self.asking {
             return;
         }
-        let due = self.model.due(wanted, LEASES);
+        let due = self.model.due(wanted, CONCURRENT_LEASE_READS);
         if due.is_empty() {
             return;
         }

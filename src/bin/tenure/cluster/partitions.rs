@@ -12,7 +12,7 @@ use super::queues::Place;
 use crate::output::base64_unless_text;
 
 /// How many partitions are listed at most. Other clients write the number.
-pub(crate) const PARTITIONS: u32 = 10_000;
+pub(crate) const MAX_LISTED_PARTITIONS: u32 = 10_000;
 
 #[derive(Serialize)]
 pub(crate) struct Member<'a> {
@@ -106,6 +106,6 @@ pub(crate) fn of_group(model: &Model, name: &str) -> Value {
     };
     json!({
         "members": members.iter().map(|member| Member::from(*member)).collect::<Vec<_>>(),
-        "partitions": (0..count.min(PARTITIONS)).map(share).collect::<Vec<_>>(),
+        "partitions": (0..count.min(MAX_LISTED_PARTITIONS)).map(share).collect::<Vec<_>>(),
     })
 }

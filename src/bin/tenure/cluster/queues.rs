@@ -14,7 +14,7 @@ pub(super) const SESSION: &str = "~session";
 pub(crate) const PARTITION: &str = "partition";
 
 /// More numbered keys without a lease than this, below one name, are taken for other data.
-const BY_HAND: usize = 3;
+const MAX_HANDWRITTEN_KEYS: usize = 3;
 
 /// One entry of a queue.
 #[derive(Clone, Debug)]
@@ -192,7 +192,7 @@ impl Queue {
     /// Returns whether this is a queue, and not a directory of other keys. While nobody waits, only the names of the keys
     /// tell the two apart.
     pub(crate) fn is_one(&self) -> bool {
-        let is_by_hand = || self.places.len() <= BY_HAND && self.places.iter().all(Place::is_by_hand);
+        let is_by_hand = || self.places.len() <= MAX_HANDWRITTEN_KEYS && self.places.iter().all(Place::is_by_hand);
         !self.places.is_empty() && (self.standing > 0 || self.is_declared || is_by_hand())
     }
 

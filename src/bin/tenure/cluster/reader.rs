@@ -21,7 +21,7 @@ use crate::failure::{Failure, UNREACHABLE};
 use crate::options::Scope;
 
 /// How many keys a request asks for.
-const PAGE: i64 = 5_000;
+const KEYS_PER_PAGE: i64 = 5_000;
 
 /// The largest reply that is accepted, as large as etcd sends any: proposals may have a megabyte each.
 const MAX_REPLY: usize = i32::MAX as usize;
@@ -163,7 +163,7 @@ impl Reader {
         let mut revision = 0;
         let mut found = Vec::new();
         loop {
-            let options = GetOptions::new().with_range(end.clone()).with_limit(PAGE);
+            let options = GetOptions::new().with_range(end.clone()).with_limit(KEYS_PER_PAGE);
             let options = &if values == Values::Leave { options.with_keys_only() } else { options };
             let key = from.as_slice();
             let mut reply: GetResponse = self

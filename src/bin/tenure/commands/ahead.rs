@@ -5,7 +5,7 @@ use tenure::{Kind, Session};
 use crate::cluster::queues::{Place, Queue};
 
 /// How many holders, and how many waiters, are named.
-const NAMED: usize = 3;
+const MAX_NAMED_ENTRIES: usize = 3;
 
 /// Returns who holds `name` and who is ahead of this session, after a colon. Returns nothing if etcd does not tell.
 pub(crate) async fn ahead(session: &Session, name: &str) -> String {
@@ -24,10 +24,11 @@ pub(crate) async fn ahead(session: &Session, name: &str) -> String {
 }
 
 fn named(role: &str, places: &[&Place]) -> Option<String> {
-    let first = places.iter().take(NAMED).map(|place| place.waiter.identity()).collect::<Vec<_>>().join(", ");
+    let first =
+        places.iter().take(MAX_NAMED_ENTRIES).map(|place| place.waiter.identity()).collect::<Vec<_>>().join(", ");
     match places.len() {
         0 => None,
-        1..=NAMED => Some(format!("{role} {first}")),
-        all => Some(format!("{role} {first} and {} more", all - NAMED)),
+        1..=MAX_NAMED_ENTRIES => Some(format!("{role} {first}")),
+        all => Some(format!("{role} {first} and {} more", all - MAX_NAMED_ENTRIES)),
     }
 }

@@ -9,7 +9,7 @@ use tokio_stream::StreamExt as _;
 use super::limit::TimeLimit;
 use super::session::{in_session, interruptible};
 use crate::args::{Common, Join};
-use crate::cluster::partitions::{Member, PARTITIONS, Share};
+use crate::cluster::partitions::{MAX_LISTED_PARTITIONS, Member, Share};
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, OTHER};
 use crate::output::{Output, Table};
@@ -84,9 +84,10 @@ pub(crate) async fn partitions(common: &Common, name: &str, output: Output) -> R
             output.note(format_args!("{name}: nobody works on its partitions"));
             return output.table(&Table::<0>::new([])).await;
         };
-        if count > PARTITIONS {
-            let why =
-                format!("a member says that there are {count} partitions, but at most {PARTITIONS} can be listed");
+        if count > MAX_LISTED_PARTITIONS {
+            let why = format!(
+                "a member says that there are {count} partitions, but at most {MAX_LISTED_PARTITIONS} can be listed"
+            );
             return Err(Failure::new(OTHER, format_args!("{name}: {why}")));
         }
         let mut table = Table::new(["PARTITION", "HELD BY", "TOKEN", "MOVING TO", "VALUE"]);

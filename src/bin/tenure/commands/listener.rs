@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use crate::failure::{Failure, OTHER};
 
 /// How many connections are open at once: a page has one or two, a scrape one.
-const CONNECTIONS: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 
 /// A connection is closed if nothing was read or written for this long. Prometheus asks once a minute by default, and keeps
 /// its connection.
@@ -74,7 +74,7 @@ impl LimitedListener {
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| Failure::new(OTHER, format_args!("{address}: {error}")))?;
         let address = listener.local_addr()?;
-        Ok((Self { listener, free: Arc::new(Semaphore::new(CONNECTIONS)), open: Vec::new(), protected }, address))
+        Ok((Self { listener, free: Arc::new(Semaphore::new(MAX_CONNECTIONS)), open: Vec::new(), protected }, address))
     }
 
     /// Waits until one more connection is allowed.

@@ -32,7 +32,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 const LAST_PASS_TIMEOUT: Duration = Duration::from_millis(1_800);
 
 /// For so many files a thread waits. Further ones are polled.
-const THREADS: usize = 256;
+const MAX_WAITING_THREADS: usize = 256;
 
 pub(crate) async fn reap(common: &Common, Reap { dir, follow }: Reap, output: Output) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(&ENDING)?;
@@ -93,7 +93,7 @@ impl Reaper<'_> {
                 probed = Instant::now();
             }
             let wait = |file: &Path| {
-                let waits = threads < THREADS && wait_for_lock(file, sender.clone()).is_ok();
+                let waits = threads < MAX_WAITING_THREADS && wait_for_lock(file, sender.clone()).is_ok();
                 threads += usize::from(waits);
                 waits
             };

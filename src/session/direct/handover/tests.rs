@@ -88,7 +88,7 @@ fn strangers_leave_nothing_behind() {
     for port in 1..1000 {
         holder.receive(&Datagram::Question(unknown).to_bytes(), SocketAddr::from(([192, 0, 2, 1], port)));
     }
-    assert_eq!(holder.lock().own[&unknown.key].len(), QUESTIONS);
+    assert_eq!(holder.lock().own[&unknown.key].len(), MAX_QUESTIONS_PER_KEY);
     drop(sealed);
     assert!(is_empty(&holder.lock()));
 }

@@ -5,12 +5,12 @@ use crate::figure::Unit;
 use crate::place::Place;
 
 /// The number of sessions with which the larger ones are compared.
-pub const FEW: usize = 250;
+pub const BASELINE_SESSIONS: usize = 250;
 
 pub fn cases() -> Vec<Case> {
-    let mut cases = Vec::from([FEW, 2_500, 5_000].map(|sessions| at_once("mutex", sessions)));
-    cases.extend([FEW, 2_500, 5_000].map(|sessions| at_once("election", sessions)));
-    cases.extend([FEW, 2_500, 5_000].map(|sessions| at_once("semaphore", sessions)));
+    let mut cases = Vec::from([BASELINE_SESSIONS, 2_500, 5_000].map(|sessions| at_once("mutex", sessions)));
+    cases.extend([BASELINE_SESSIONS, 2_500, 5_000].map(|sessions| at_once("election", sessions)));
+    cases.extend([BASELINE_SESSIONS, 2_500, 5_000].map(|sessions| at_once("semaphore", sessions)));
     cases.push(impatient());
     cases
 }
@@ -29,7 +29,7 @@ fn at_once(kind: &str, sessions: usize) -> Case {
         go: None,
         others: None,
         // A few sessions are quick to measure, and their figures vary most.
-        rounds: if sessions == FEW { 3 } else { 1 },
+        rounds: if sessions == BASELINE_SESSIONS { 3 } else { 1 },
         peer_rounds: 0,
         fresh: true,
         figures: vec![

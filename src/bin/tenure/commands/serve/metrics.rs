@@ -15,10 +15,10 @@ use crate::cluster::jobs::{JobReport, JobState};
 use crate::printable::printable;
 
 /// The most series that one metric has for the names that are listed. Names or prefixes beyond that are added up under `other`.
-const SERIES: usize = 100;
+const MAX_SERIES: usize = 100;
 
 /// Hand-offs per second are the mean of so many points of five seconds.
-const MINUTE: usize = 12;
+const POINTS_PER_MINUTE: usize = 12;
 
 type Labels = Vec<(&'static str, String)>;
 type Gauges = Family<Labels, Gauge<f64, AtomicU64>>;
@@ -59,7 +59,7 @@ impl Sum {
     fn add(&mut self, row: &Row, shown: &Shown) {
         let age = |since: u64| (shown.time - since as f64).max(0.0);
         let points = shown.histories.get(&row.name).map_or(&[][..], Vec::as_slice);
-        let last: u64 = points.iter().rev().take(MINUTE).sum();
+        let last: u64 = points.iter().rev().take(POINTS_PER_MINUTE).sum();
         self.holders += row.holding;
         self.waiters += row.waiting;
         self.without_lease += row.without_lease;
@@ -84,11 +84,11 @@ fn prefix_of(name: &str) -> &str {
 
 /// Gives each row the label of its series.
 fn labelled<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> impl Iterator<Item = (Labels, &'a Row)> {
-    let by_name = rows.clone().count() <= SERIES;
+    let by_name = rows.clone().count() <= MAX_SERIES;
     let mut prefixes = BTreeSet::new();
     rows.map(move |row| {
         let prefix = prefix_of(&row.name);
-        if prefixes.len() < SERIES - 1 {
+        if prefixes.len() < MAX_SERIES - 1 {
             prefixes.insert(prefix);
         }
         let shared = if prefixes.contains(prefix) { prefix } else { "other" };
@@ -176,24 +176,24 @@ mod tests {
 
     #[test]
     fn few_names_have_a_series_each() {
-        let found = series((0..SERIES).map(|n| format!("jobs/{n}")));
-        assert_eq!(found.len(), SERIES);
+        let found = series((0..MAX_SERIES).map(|n| format!("jobs/{n}")));
+        assert_eq!(found.len(), MAX_SERIES);
         assert!(found.iter().all(|labels| labels.starts_with("{name=\"jobs/")), "{found:?}");
     }
 
     /// `/jobs/a` and `jobs/a` are two names.
     #[test]
     fn many_names_share_the_series_of_their_prefix() {
-        let names =
-            (0..SERIES).flat_map(|n| [format!("jobs/{n}"), format!("/jobs/{n}/x"), format!("{n}"), format!("/{n}")]);
+        let names = (0..MAX_SERIES)
+            .flat_map(|n| [format!("jobs/{n}"), format!("/jobs/{n}/x"), format!("{n}"), format!("/{n}")]);
         let expected = ["", "/", "/jobs/", "jobs/"].map(|prefix| format!("{{prefix=\"{prefix}\"}} 100.0"));
         assert_eq!(series(names), BTreeSet::from(expected));
     }
 
     #[test]
     fn many_prefixes_are_added_up_under_other() {
-        let found = series((0..2 * SERIES).map(|n| format!("{n}/a")));
-        assert_eq!(found.len(), SERIES);
+        let found = series((0..2 * MAX_SERIES).map(|n| format!("{n}/a")));
+        assert_eq!(found.len(), MAX_SERIES);
         assert!(found.contains("{prefix=\"other\"} 101.0"), "{found:?}");
     }
 }

@@ -13,14 +13,14 @@ use crate::cluster::queues::{PARTITION, Place};
 
 /// How long hand-offs are counted for one point of a name's line, and how many points it has: five minutes.
 const POINT_INTERVAL: Duration = Duration::from_secs(5);
-const POINTS: usize = 60;
+const HISTORY_POINTS: usize = 60;
 
 /// How many holders of a name are listed by their identity.
-const HOLDERS: usize = 5;
+const MAX_NAMED_HOLDERS: usize = 5;
 
 /// A hold is compared with so many past holds of its name, if there are at least this many.
-const HOLDS: usize = 20;
-const HOLDS_AT_LEAST: usize = 3;
+const MAX_COMPARED_HOLDS: usize = 20;
+const MIN_COMPARED_HOLDS: usize = 3;
 
 /// For how long the holds of a name are remembered that nobody holds or waits for, and of how many such names.
 const HOLD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -30,7 +30,7 @@ const FORMER_NAMES: usize = 10_000;
 const LONG_HOLD_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// A queue with fewer waiters is never reported as growing.
-const FEW: usize = 10;
+const GROWING_QUEUE_THRESHOLD: usize = 10;
 
 /// etcd rounds the remaining time of a lease down to whole seconds.
 const TTL_ROUNDING: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ const TTL_ROUNDING: Duration = Duration::from_secs(1);
 const FORMER_JOBS: usize = 100;
 
 /// How many findings are shown at most.
-const FINDINGS: usize = 100;
+const MAX_FINDINGS: usize = 100;
 
 /// One name, a job, all partitions of one, or a pool, as the page shows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -179,7 +179,7 @@ impl Summary {
             past.is_kept(is_listed, now) && (is_listed || !many)
         });
 
-        findings.truncate(FINDINGS);
+        findings.truncate(MAX_FINDINGS);
         let leases = listed.iter().filter_map(|listed| listed.holders().next()).filter_map(|holder| {
             let lease = holder.waiter.lease();
             let (granted, remaining) = model.lease(lease)?;
@@ -220,7 +220,7 @@ impl Summary {
                 && let Some(past) = self.names.get_mut(name)
             {
                 past.holds.push_back(Duration::from_secs(seconds(now).saturating_sub(held.since)));
-                shorten(&mut past.holds, HOLDS);
+                shorten(&mut past.holds, MAX_COMPARED_HOLDS);
             }
             false
         });
@@ -239,8 +239,8 @@ impl Summary {
             past.handoffs.push_back(listed.total().saturating_sub(past.counted));
             past.counted = listed.total();
             past.waiting.push_back(listed.waiting());
-            shorten(&mut past.handoffs, POINTS);
-            shorten(&mut past.waiting, POINTS);
+            shorten(&mut past.handoffs, HISTORY_POINTS);
+            shorten(&mut past.waiting, HISTORY_POINTS);
         }
         let busy = self.names.iter().filter(|(_, past)| past.handoffs.iter().any(|count| *count > 0));
         let histories = busy.map(|(name, past)| (name.clone(), past.handoffs.iter().copied().collect()));
@@ -264,7 +264,7 @@ impl Summary {
             group: group.map(str::to_owned),
             occupancy: listed.occupancy(),
             job: listed.job.clone(),
-            holders: identities.by_ref().take(HOLDERS).map(str::to_owned).collect(),
+            holders: identities.by_ref().take(MAX_NAMED_HOLDERS).map(str::to_owned).collect(),
             more_holders: identities.count(),
             holding: listed.holding(),
             lease: first.map(|holder| format!("{:x}", holder.waiter.lease())),
@@ -294,7 +294,7 @@ impl Summary {
         // A replica may keep its number for as long as it runs.
         if let (Some(held), Some(past)) = (row.held, past)
             && row.kind != POOL
-            && past.holds.len() >= HOLDS_AT_LEAST
+            && past.holds.len() >= MIN_COMPARED_HOLDS
             && let Some(longest) = past.holds.iter().max()
         {
             let age = Duration::from_secs(seconds(now).saturating_sub(held.since));
@@ -305,7 +305,7 @@ impl Summary {
         }
 
         if let Some(before) = past.and_then(|past| past.waiting.iter().rev().nth(11))
-            && row.waiting >= FEW.max(2 * before)
+            && row.waiting >= GROWING_QUEUE_THRESHOLD.max(2 * before)
         {
             find(format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
         }

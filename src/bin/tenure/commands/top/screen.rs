@@ -15,7 +15,7 @@ use crate::cluster::queues::Place;
 use crate::printable::printable;
 
 /// How many holders are named at most.
-const NAMED: usize = 12;
+const MAX_NAMED_HOLDERS: usize = 12;
 
 /// The least width of the column for what an entry asks for.
 const REQUEST_WIDTH: usize = 13;
@@ -72,7 +72,7 @@ impl Screen {
         let (names, cursor) = view.names(model, lines(area));
         let rows = names.iter().enumerate().map(|(at, listed)| {
             let holder = listed.holders().next();
-            let by = listed.held_by(&model.sessions, NAMED);
+            let by = listed.held_by(&model.sessions, MAX_NAMED_HOLDERS);
             let rate = model.rate(listed.handoffs());
             let row = Row::new([
                 Cell::from(printable(&listed.name)),
