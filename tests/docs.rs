@@ -318,6 +318,30 @@ async fn the_dependencies_that_the_readme_shows_are_a_manifest() -> TestResult {
     Ok(())
 }
 
+/// As a submodule does. Cargo makes the crate and its dependencies by path members, and refuses a second workspace.
+#[tokio::test]
+async fn the_crate_can_lie_inside_the_workspace_of_a_user() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    std::os::unix::fs::symlink(ROOT, dir.path().join("tenure"))?;
+    fs::create_dir(dir.path().join("src"))?;
+    fs::write(dir.path().join("src/main.rs"), "fn main() {}")?;
+    let manifest = r#"
+        workspace = {}
+        package = { name = "service", edition = "2024" }
+        dependencies.tenure.path = "tenure"
+    "#;
+    fs::write(dir.path().join("Cargo.toml"), manifest)?;
+    fs::copy(Path::new(ROOT).join("Cargo.lock"), dir.path().join("Cargo.lock"))?;
+
+    let mut cargo = tokio::process::Command::new(env!("CARGO"));
+    cargo.args(["tree", "--offline"]).current_dir(dir.path()).kill_on_drop(true);
+    let output = timeout(Duration::from_secs(60), cargo.output()).await??;
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    // A workspace can have only one version of a native library, and that is the user's choice.
+    assert!(!fs::read_to_string(dir.path().join("Cargo.lock"))?.contains("libsqlite3-sys"));
+    Ok(())
+}
+
 #[test]
 fn every_link_leads_somewhere() -> TestResult {
     let mut found = 0;

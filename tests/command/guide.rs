@@ -1,4 +1,4 @@
-//! The guide's blocks of Rust do what their pages say. `tests/blocks` has the macro, and tests the blocks that need further crates.
+//! The guide's blocks of Rust do what their pages say. `tests/blocks` tests those that need further crates.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::soon;
 use anyhow::Result;
-use guide_blocks::block;
+use block_macro::block;
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Leadership, Loss, Session};
 use tokio::sync::Notify;

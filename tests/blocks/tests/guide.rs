@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use guide_blocks::block;
+use block_macro::block;
 use tenure::testing::{Etcd, FakeEtcd};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
