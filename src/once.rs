@@ -120,7 +120,7 @@ impl Once {
     }
 
     /// Leaves the time of the last success in etcd for this long, also after the status has expired. The first success
-    /// stays for a tenth of it, unless `keep` is brief. Only for the command: this is no part of the interface.
+    /// stays for a tenth of it. Only for the command: this is no part of the interface.
     #[doc(hidden)]
     pub fn keep_success(mut self, keep: Duration) -> Self {
         self.keep_success = keep;

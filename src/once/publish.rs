@@ -29,9 +29,6 @@ const LEASE_SLACK_DIVISOR: u32 = 8;
 /// The first success of a job is kept shorter than later ones, by this factor. Generated names would pile up otherwise.
 const FIRST_SUCCESS_DIVISOR: u32 = 10;
 
-/// If a status is kept for less, so is its first success. No daily job is forgotten so soon.
-const BRIEF_STATUS_THRESHOLD: Duration = Duration::from_secs(60);
-
 /// A change of a status at a time. It may be called several times.
 pub(super) trait StatusChange: Fn(&mut JobStatus, Date) -> Vec<Lapse> + Send + Sync + 'static {}
 
@@ -109,7 +106,6 @@ impl StatusSwap {
         let old_lease = stored.map(lease_of);
         let least_ttl = |status: &JobStatus| match (status.succeeded(), status.succeeded_before) {
             (None, _) => Duration::ZERO,
-            (Some(_), None) if needed.since(self.now) < BRIEF_STATUS_THRESHOLD => Duration::ZERO,
             (Some(_), None) => self.records.keep_success / FIRST_SUCCESS_DIVISOR,
             (Some(_), Some(_)) => self.records.keep_success,
         };

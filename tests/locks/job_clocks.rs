@@ -143,14 +143,20 @@ async fn what_the_last_release_has_written_beside_a_record_goes_with_it() -> Tes
     Ok(())
 }
 
+/// If the first success ended before the next run, each success would be the first, and no alert could see one.
 #[tokio::test(start_paused = true)]
-async fn only_a_brief_keep_ends_the_first_success_early() -> TestResult {
-    for (keep, later, leases) in [(Duration::from_secs(2), Duration::from_secs(5), 1), (DAY / 24, 39 * DAY, 2)] {
+async fn a_success_stays_however_brief_the_keep_is() -> TestResult {
+    for keep in [2, 50, 3_600].map(Duration::from_secs) {
         let job = Job::new().await?;
-        job.once.clone().keep(keep).keep_success(400 * DAY).run("slot", async || ()).await?;
-        sleep(later).await;
-        // One is the session's.
-        assert_eq!(job.etcd.client().await?.leases().await?.leases().len(), leases);
+        let once = job.once.clone().keep(keep).keep_success(400 * DAY);
+        let mut client = job.etcd.client().await?;
+        for (slot, later) in [("first", 39 * DAY), ("second", 399 * DAY)] {
+            once.run(slot, async || ()).await?;
+            sleep(later).await;
+            assert_eq!(client.get("~session/job/job", None).await?.count(), 1, "the {slot} success, {keep:?}");
+            // One is the session's.
+            assert_eq!(client.leases().await?.leases().len(), 2);
+        }
     }
     Ok(())
 }
