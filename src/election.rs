@@ -94,8 +94,8 @@ impl Election {
     /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
     /// transfers to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
     ///
-    /// At shutdown, usually in [`step_down`](Self::step_down), and when the work of `try_run` has finished with `Ok`, a
-    /// leader resigns for the candidate with the highest priority.
+    /// At the shutdown of `run`, and usually in [`step_down`](Self::step_down), a leader resigns for the candidate with
+    /// the highest priority.
     /// The candidates before that one queue again at the back, as in [`transfer_to`](Leadership::transfer_to).
     /// The leader waits for them for 2 s or a third of the TTL, whichever is shorter, and then resigns in any case.
     ///
@@ -104,6 +104,10 @@ impl Election {
     /// preferred replicas that keep failing cannot keep a healthy one from leading. The oldest candidate leads for the
     /// [`min_term`](Self::min_term). Then the candidates before the preferred one queue again, and the term ends as in
     /// `step_down`.
+    ///
+    /// If `try_run` ends at shutdown or with `Ok`, the cause may be a failure, too. So the leader resigns for the
+    /// highest priority only after a term of at least 30 TTLs. The price is that a deployment soon after an election
+    /// can cost one more failover.
     ///
     /// The term goes on if the preferred candidate does not answer, or if a candidate before it cannot give way, such as a
     /// Go client. A leader that knows no priorities never transfers.

@@ -13,10 +13,9 @@ use super::{Election, Leadership};
 use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
-use crate::guard::own_shutdown::{self, OwnShutdown};
 use crate::guard::runner::{Runner, WorkEnd};
 
-/// After a term of so many TTLs, earlier failures are forgiven. It is a good term at the default `min_term`.
+/// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
 const LONG_TERM: u32 = 30;
 
 impl Election {
@@ -213,6 +212,7 @@ impl Election {
         let mut pauses = backoff::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
         let mut has_failed = false;
+        let is_try_run = last(WorkEnd::Finished(Ok(())), Ok(())).is_some();
         loop {
             // Campaign. The candidate states its priority for as long as it waits.
             let term = tokio::select! {
@@ -226,15 +226,15 @@ impl Election {
             let elected = Instant::now();
 
             // If replicas that fail chose their successors, two of them could lead in turn for ever.
-            let may_choose = |outcome: &WorkEnd<_>, own_shutdown| {
-                let is_trusted = shutdown.is_cancelled() || !has_failed || elected.elapsed() / LONG_TERM >= ttl;
+            let may_choose = |outcome: &WorkEnd<_>| {
+                let is_long = elected.elapsed() / LONG_TERM >= ttl;
                 match outcome {
-                    WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => is_trusted,
-                    // Much work answers a shutdown with an error.
-                    WorkEnd::Heeded(Err(_)) => shutdown.is_cancelled() && own_shutdown == OwnShutdown::Never,
-                    // This ends a `try_run`. The work of a `run` returns only if it cannot go on.
-                    WorkEnd::Finished(Ok(())) => last(WorkEnd::Finished(Ok(())), Ok(())).is_some(),
                     WorkEnd::Finished(Err(_)) | WorkEnd::Panicked(_) => false,
+                    // The end of a `try_run` may be a deployment or a failure, and the next call remembers neither.
+                    WorkEnd::Finished(Ok(())) => is_try_run && is_long,
+                    _ if shutdown.is_cancelled() => !is_try_run || is_long,
+                    WorkEnd::Heeded(Err(_)) => false,
+                    WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => !has_failed || is_long,
                 }
             };
             let (outcome, resigned) = self.lead(&term, &mut work, may_choose).await;
@@ -270,7 +270,7 @@ impl Election {
         &self,
         term: &Arc<Leadership>,
         work: &mut F,
-        may_choose: impl FnOnce(&WorkEnd<Fut::Output>, OwnShutdown) -> bool,
+        may_choose: impl FnOnce(&WorkEnd<Fut::Output>) -> bool,
     ) -> (WorkEnd<Fut::Output>, Result<()>)
     where
         F: FnMut(Arc<Leadership>) -> Fut,
@@ -278,17 +278,14 @@ impl Election {
     {
         tracing::info!(name = term.name(), token = %term.token(), "elected");
         self.end_when_outranked(term.clone());
-        let mut own_shutdown = OwnShutdown::Never;
         let work = async {
             self.shared.term.send_replace(Arc::downgrade(term));
-            let (output, own) = own_shutdown::notice(&term.ending, work(term.clone())).await;
-            own_shutdown = own;
-            output
+            work(term.clone()).await
         };
         let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(work).await;
 
-        let released = if may_choose(&outcome, own_shutdown) {
+        let released = if may_choose(&outcome) {
             runner.release_after(self.prepare_resignation(term)).await
         } else {
             runner.release().await

@@ -20,12 +20,11 @@ impl Wake for Canceller {
     }
 }
 
-/// When the work itself has cancelled its `ending`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Whether the work itself has cancelled its `ending` just before it returned.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum OwnShutdown {
-    Never,
-    Earlier,
     InLastPoll,
+    NotInLastPoll,
 }
 
 /// Awaits `work`, and notices whether it cancels `ending`.
@@ -34,13 +33,11 @@ pub(crate) async fn notice<F: Future>(ending: &CancellationToken, work: F) -> (F
     let mut cancelled = pin!(ending.cancelled());
     let _ = cancelled.as_mut().poll(&mut Context::from_waker(&Waker::from(canceller.clone())));
     let mut work = pin!(work);
-    let mut own = OwnShutdown::Never;
     poll_fn(|context| {
         let was_told = ending.is_cancelled();
         let polled = work.as_mut().poll(context);
-        if !was_told && canceller.0.get() == Some(&thread::current().id()) {
-            own = if polled.is_ready() { OwnShutdown::InLastPoll } else { OwnShutdown::Earlier };
-        }
+        let has_cancelled = !was_told && canceller.0.get() == Some(&thread::current().id());
+        let own = if has_cancelled { OwnShutdown::InLastPoll } else { OwnShutdown::NotInLastPoll };
         polled.map(|output| (output, own))
     })
     .await

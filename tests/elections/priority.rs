@@ -237,6 +237,10 @@ enum Failing {
     ShutsDown,
     /// The same, and it cleans up in between.
     ShutsDownSlowly,
+    /// The work of `try_run` returns `Ok`, since its input has closed.
+    Finishes,
+    /// A spawned task begins the shutdown. The work then returns this result, or hangs.
+    TaskShutsDown(Option<Result<(), ()>>),
 }
 
 async fn keep_failing(election: Election, failing: Failing, after: Duration) -> tenure::Result<()> {
@@ -250,6 +254,18 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
         let shutdown = CancellationToken::new();
         match failing {
             Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
+            Failing::Finishes => {
+                let _ = election.clone().try_run("", shutdown, |_| sleep(after).unit_error()).await?;
+            }
+            Failing::TaskShutsDown(result) => {
+                let fail = async |_| {
+                    let shutdown = shutdown.clone();
+                    tokio::spawn(sleep(after).map(move |()| shutdown.cancel())).await.unwrap();
+                    let Some(result) = result else { return pending().await };
+                    result
+                };
+                let _ = election.clone().grace(BRIEF).try_run("", shutdown.clone(), fail).await?;
+            }
             Failing::Restarts | Failing::ShutsDown | Failing::ShutsDownSlowly => {
                 let fail = async |_| {
                     sleep(after).await;
@@ -271,9 +287,17 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
 /// Their database is away.
 #[tokio::test(start_paused = true)]
 async fn preferred_replicas_that_keep_failing_let_the_standby_lead() -> TestResult {
-    for failing in
-        [Failing::StepsDown, Failing::Returns, Failing::Restarts, Failing::ShutsDown, Failing::ShutsDownSlowly]
-    {
+    for failing in [
+        Failing::StepsDown,
+        Failing::Returns,
+        Failing::Restarts,
+        Failing::ShutsDown,
+        Failing::ShutsDownSlowly,
+        Failing::Finishes,
+        Failing::TaskShutsDown(Some(Err(()))),
+        Failing::TaskShutsDown(Some(Ok(()))),
+        Failing::TaskShutsDown(None),
+    ] {
         for after in [TTL / 10, 3 * TTL / 2, 25 * TTL] {
             let (etcd, mut fleet) = (FakeEtcd::new(), Fleet::default());
             for _ in 0..2 {
@@ -308,8 +332,9 @@ async fn a_leader_chooses_its_successor_again_after_a_long_term() -> TestResult 
 
 /// The work answers the shutdown with an error, or hears the signal itself.
 #[tokio::test(start_paused = true)]
-async fn a_try_run_that_ends_for_a_deployment_passes_the_standby_over() -> TestResult {
-    for result in [Err("interrupted"), Ok(())] {
+async fn a_try_run_that_ends_for_a_deployment_passes_the_standby_over_only_after_a_long_term() -> TestResult {
+    let terms = |result| [(result, 29 * TTL, "standby"), (result, 31 * TTL, "best")];
+    for (result, term, next) in [Err("interrupted"), Ok(())].into_iter().flat_map(terms) {
         let (etcd, mut fleet, signal) = (FakeEtcd::new(), Fleet::default(), CancellationToken::new());
         let shutdown = if result.is_err() { signal.clone() } else { CancellationToken::new() };
         let first = etcd.session(TTL).await?.election("e").priority(10).grace(TTL);
@@ -321,9 +346,9 @@ async fn a_try_run_that_ends_for_a_deployment_passes_the_standby_over() -> TestR
         for (name, priority) in [("standby", 0), ("best", 10)] {
             fleet.start(name, &etcd.session(TTL).await?.election("e").priority(priority)).await;
         }
-        sleep(TTL).await;
+        sleep(term).await;
         signal.cancel();
-        equals("terms", vec!["best"], async || fleet.terms()).await;
+        equals("terms", vec![next], async || fleet.terms()).await;
     }
     Ok(())
 }
