@@ -57,8 +57,8 @@ pub(crate) enum Fault {
     Cut(usize),
     /// All members together serve one request or new connection at a time, which takes so long. So more requests make it worse.
     Overloaded(Millis),
-    /// Each connection carries so many kB a second.
-    Narrow(u64),
+    /// Each connection carries so many kB a second in one direction.
+    Narrow(Direction, u64),
     /// An election lasts until this fault ends.
     SplitVote,
     /// To check a password takes so long. A few replicas then cause the work of a large fleet.

@@ -352,8 +352,8 @@ fn one_way() {
 #[test]
 fn late_replies() {
     simulate(|plan| {
-        plan.any_size().fault(ALL, LASTING_FAULT, Delayed(FromEtcd, up_to(4_000)));
-        plan.later(fastrand::u64(6_000..10_000)).fault(ALL, 15_000, Blocked(ToEtcd));
+        plan.any_size().fault(ALL, LASTING_FAULT, Delayed(FromEtcd, fastrand::u64(3_500..4_500)));
+        plan.later(fastrand::u64(1_700..2_500)).fault(ALL, 15_000, Blocked(ToEtcd));
     });
 }
 
@@ -424,7 +424,7 @@ fn download() {
     simulate(|plan| {
         plan.service.load = Load::Download;
         plan.at = 0;
-        plan.fault(ALL, LASTING_FAULT, Narrow(fastrand::u64(50..500))).ends_no_term().spares_the_user();
+        plan.fault(ALL, LASTING_FAULT, Narrow(FromEtcd, fastrand::u64(50..500))).ends_no_term().spares_the_user();
     });
 }
 
@@ -435,7 +435,7 @@ fn upload() {
         plan.service.load = Load::Upload;
         plan.deploys_after = None;
         plan.at = 0;
-        plan.fault(ALL, LASTING_FAULT, Narrow(250)).ends_no_term().at_most(Upload, 3_500);
+        plan.fault(ALL, LASTING_FAULT, Narrow(ToEtcd, 250)).ends_no_term().at_most(Upload, 3_500);
     });
 }
 
@@ -456,7 +456,9 @@ fn plain_client() {
     simulate(|plan| {
         plan.service.route = Route::PlainClient;
         plan.fault(&one(), LASTING_FAULT, fastrand::choice([Killed, Frozen]).unwrap());
-        plan.at_most(LeasesLost, 0).at_most(Jeopardy, 0).at_most(FailedReads, 0).at_most(FailedTries, 0);
+        plan.at_most(LeasesLost, 0).at_most(FailedReads, 0);
+        // Each happens in about one run of a hundred, when several steps in a row meet the frozen member.
+        plan.at_most(Jeopardy, 1).at_most(FailedTries, 1);
     });
 }
 
@@ -544,7 +546,8 @@ fn fleet_role_change() {
 fn fleet_start() {
     simulate(|plan| {
         plan.any_size().at = 0;
-        fleet_logging_in(plan, 1.3);
+        // Those on the busiest member move to one that is done, and log in there, too.
+        fleet_logging_in(plan, 1.7);
     });
 }
 

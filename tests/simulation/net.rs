@@ -83,7 +83,10 @@ async fn carry(line: Line, direction: Direction, from: &mut ReadHalf<DuplexStrea
         while let Some((arrives, bytes)) = under_way.recv().await {
             sleep_until(arrives).await;
             get_through(line, &[direction], 200).await;
-            let rate = |fault: &Fault| if let Fault::Narrow(rate) = *fault { Some(rate) } else { None };
+            let rate = |fault: &Fault| match *fault {
+                Fault::Narrow(narrow, rate) if narrow == direction => Some(rate),
+                _ => None,
+            };
             sleep(look(|cluster| cluster.find(line.member, rate)).map_or(0, |rate| bytes.len() as u64 / rate)).await;
             until(|cluster| !cluster.has(line.member, &Fault::Frozen)).await;
             let _ = to.write_all(&bytes).await;

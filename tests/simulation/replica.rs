@@ -292,7 +292,7 @@ impl Replica {
         let Some(member) = header.map(|header| header.member_id() as usize - 1) else { return };
         if error.to_string().contains("another one takes over") {
             let faults = look(|cluster| cluster.members[member].faults.clone());
-            let is_well = faults.iter().all(|fault| matches!(fault, Fault::Narrow(_)));
+            let is_well = faults.iter().all(|fault| matches!(fault, Fault::Narrow(..)));
             self.failed(if is_well { Figure::WellStreamsEnded } else { Figure::IllStreamsEnded }, error);
         }
     }
