@@ -12,6 +12,8 @@ use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
 use crate::clock::{Deadline, Moment};
 use crate::engine::messages::HandOff;
 use crate::error::{Loss, Result};
@@ -66,6 +68,8 @@ pub struct Guard {
     session: Session,
     /// This guard has released, or another one does.
     left: AtomicBool,
+    /// Keeps a lost lease from being revoked.
+    _keeps_lease: TaskTrackerToken,
 }
 
 /// The state that a guard shares with its `Lost` futures and with other guards of the same hold.
@@ -93,7 +97,11 @@ impl Guard {
     pub(crate) fn of(claim: Claim) -> Self {
         let (session, place, token, holding) = claim.into_hold();
         let hold = Hold { place, token, guards: AtomicUsize::new(1), writes: Mutex::new(Writes::Open(0)), holding };
-        Self { hold: Arc::new(hold), session, left: AtomicBool::new(false) }
+        Self::on(Arc::new(hold), session)
+    }
+
+    fn on(hold: Arc<Hold>, session: Session) -> Self {
+        Self { _keeps_lease: hold.place.lease.guards.token(), hold, session, left: AtomicBool::new(false) }
     }
 
     /// Returns the fencing token. It is larger than the token of every earlier holder of this name.

@@ -1,6 +1,6 @@
 //! Several guards of one hold, and the release by the last of them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use super::{Guard, Hold, Writes};
@@ -89,7 +89,7 @@ impl LastHold {
         let hold = self.0.upgrade().filter(|hold| hold.place.stands())?;
         let counted = |guards| if guards == 0 { None } else { Some(guards + 1) };
         hold.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, counted).ok()?;
-        Some(Guard { hold, session: session.clone(), left: AtomicBool::new(false) })
+        Some(Guard::on(hold, session.clone()))
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use self::file::{LeaseFile, discard};
 use crate::client::kv::Epoch;
@@ -42,6 +43,8 @@ pub(crate) struct Lease {
     /// The history in which the lease was granted.
     epoch: Epoch,
     revoker: Revoker,
+    /// Each guard under this lease has a token.
+    pub(crate) guards: TaskTracker,
     /// Its file in the [lease directory](dir), if the session has one.
     file: OnceLock<Arc<LeaseFile>>,
 }
@@ -79,6 +82,7 @@ impl Lease {
             over: CancellationToken::new(),
             epoch,
             revoker,
+            guards: TaskTracker::new(),
             file: OnceLock::new(),
         }
     }
@@ -179,22 +183,22 @@ impl Lease {
     pub(crate) fn learn_session_key_revision(&self, revision: i64) {
         self.session_key_revision.fetch_max(revision, Ordering::AcqRel);
     }
-}
 
-/// etcd may still have a lease that the session has given up: after its deadline, or after the history was rewound.
-/// Then the lease is revoked when nobody refers to it any more. Until then the keys of existing guards stay, because
-/// their owners may still believe that they hold.
-impl Drop for Lease {
-    fn drop(&mut self) {
+    /// Revokes a lease that the session has given up, and that etcd may still have: after its deadline, or after the history
+    /// was rewound. That waits until its last guard is dropped, whose owner may still believe that it holds.
+    pub(super) fn revoke_after_guards(&self) {
         if !matches!(self.loss.get(), Some(Loss::Expired | Loss::Refused | Loss::Rewound)) {
             return;
         }
+        self.guards.close();
+        let guards = self.guards.clone();
         let requests = self.revoker.requests.clone();
         let closing = self.revoker.closing.clone();
         let id = self.id;
         let may_have_keys = self.session_key_revision() != 0;
-        let file = self.file.take();
+        let file = self.file.get().cloned();
         self.revoker.runtime.spawn(async move {
+            guards.wait().await;
             if !may_have_keys {
                 let _ = requests.call(requests.client.lease_client().revoke(id)).await;
                 return;

@@ -56,7 +56,6 @@ impl Core {
         let is_as_it_was = tokio::select! {
             // If the user may not read these keys, they prove nothing.
             found = self.retry(|| self.is_as_it_was(&lease)) => found.unwrap_or(true),
-            // An ended lease is revoked only when its last reference is dropped.
             () = lease.over() => return,
         };
         // Nobody uses the keys of a lease that has ended, so they prove nothing, either.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::common::proxy::Mode;
 use crate::common::{Detour, DropFlag, TestResult, World, endless, equals, on, on_both, on_etcd, soon, until};
 use tenure::etcd_client::Txn;
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Guard, Health, Loss, Session};
 use tokio::task::JoinHandle;
 
@@ -566,4 +566,22 @@ async fn a_ticket_whose_lease_was_revoked_says_so() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// After its restart, etcd gives the lost lease a whole TTL again. Only the owner of a guard may still believe that it holds.
+#[tokio::test(start_paused = true)]
+async fn only_a_guard_keeps_a_lost_lease() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let ttl = Duration::from_secs(60);
+    let mutex = etcd.session(ttl).await?.mutex("name");
+    let guard = mutex.lock().await?;
+    let _ticket = mutex.enqueue().await?;
+    let mut lost = guard.lost();
+    etcd.kill();
+    assert_eq!((&mut lost).await, Loss::Expired);
+    etcd.restart();
+    assert!(mutex.try_lock_for(ttl / 4).await?.is_none());
+    drop(guard);
+    assert!(mutex.try_lock_for(Duration::from_secs(1)).await?.is_some());
+    Ok(())
 }
