@@ -113,7 +113,15 @@ impl Kv {
     fn hear(&self, sent: &History, header: Option<&ResponseHeader>) {
         let Some(header) = header else { return };
         let heard = |history: &mut History| history.hear(sent, header.cluster_id(), header.revision());
-        if self.history.send_if_modified(heard) {
+        let is_rewound = self.history.send_if_modified(heard);
+        if is_rewound && sent.cluster() != 0 && sent.cluster() != header.cluster_id() {
+            tracing::warn!(
+                before = ?sent,
+                now = ?self.known(),
+                "another cluster answers, so the history of etcd was rewound: every hold is lost. Unless etcd was restored, \
+                 check that all endpoints belong to one cluster, or a lock can have a holder in each"
+            );
+        } else if is_rewound {
             tracing::warn!(before = ?sent, now = ?self.known(), "the history of etcd was rewound: every hold is lost");
         }
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::common::log::Log;
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, assert_wiped, wipe};
 use crate::common::{LONG, TestResult, World, on_etcd, short, soon, until};
@@ -383,4 +384,19 @@ async fn a_turn_that_came_before_an_outage_gives_no_guard_during_it() -> TestRes
     assert!(timeout(Duration::from_secs(1), ticket.granted()).await.is_err());
     etcd.restart();
     Ok(soon("its turn", ticket.granted()).await?.unlock().await?)
+}
+
+/// A member that has lost its data can come back as a cluster of its own. That looks like a restore.
+#[tokio::test]
+async fn a_warning_says_that_another_cluster_answers() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (log, _logging) = Log::of_thread();
+        let snapshot = Snapshot::save(&world.etcd).await?;
+        let session = world.session().await?;
+        snapshot.restore(&world.etcd, Cluster::Other).await?;
+        until("the warning", async || log.written().contains("another cluster answers")).await;
+        assert!(log.written().contains("check that all endpoints"));
+        Ok(session.close().await?)
+    })
+    .await
 }

@@ -1,4 +1,4 @@
-//! Prints the crate's warnings that etcd cannot be reached, that data slows a lock down, that the lease directory fails, that a
+//! Prints the crate's warnings that etcd cannot be reached or was rewound, that data slows a lock down, that the lease directory fails, that a
 //! name repeats its namespace, or that slots are missed or given up.
 //! For everything else the command has words of its own.
 
@@ -18,6 +18,7 @@ pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> 
     let (sender, mut warnings) = unbounded_channel();
     let wanted = Targets::new()
         .with_target("tenure::reach::warnings", Level::INFO)
+        .with_target("tenure::client::kv", Level::WARN)
         .with_target("tenure::client::data_below", Level::WARN)
         .with_target("tenure::session::lease::dir", Level::WARN)
         .with_target("tenure::namespace", Level::WARN)
