@@ -324,4 +324,19 @@ mod tests {
     fn a_request_that_was_abandoned_may_take_effect() {
         assert_eq!(judged(abandoned()), (Unknown, false));
     }
+
+    /// Our own side ends the connection, and the server may have got the request.
+    #[tokio::test]
+    async fn only_the_goaway_of_the_server_is_a_proof() {
+        use tokio::io::AsyncWriteExt as _;
+
+        let (client, mut server) = tokio::io::duplex(1_024);
+        let (mut client, connection) = h2::client::handshake(client).await.unwrap();
+        tokio::spawn(connection);
+        let (response, _) = client.send_request(http::Request::post("http://etcd").body(()).unwrap(), true).unwrap();
+        server.write_all(b"this is no frame of HTTP/2").await.unwrap();
+        let error = response.await.unwrap_err();
+        assert!(error.is_go_away());
+        assert_eq!(judged(Status::from_error(error.into())), (Unknown, false));
+    }
 }

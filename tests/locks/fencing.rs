@@ -329,12 +329,15 @@ async fn a_token_is_a_number_that_grows() -> TestResult {
 #[tokio::test(start_paused = true)]
 async fn a_hold_does_not_pass_in_memory_after_an_unknown_outcome() -> TestResult {
     let etcd = FakeEtcd::new();
-    let mutex = etcd.session(LONG).await?.mutex("name");
-    let guard = mutex.lock().await?;
-    etcd.freeze();
-    assert!(matches!(guard.txn(put("work", "1")).await, Err(Error::Unknown)));
-    etcd.resume();
-    assert!(!passes_in_memory(&etcd, guard, mutex.enqueue().await?).await?);
+    let session = etcd.session(LONG).await?;
+    let names = ["first", "last"];
+    for name in names {
+        let held = session.lock_all(names).await?;
+        etcd.freeze();
+        assert!(matches!(held.txn(put("work", "1")).await, Err(Error::Unknown)));
+        etcd.resume();
+        assert!(!passes_in_memory(&etcd, held, session.mutex(name).enqueue().await?).await?);
+    }
     Ok(())
 }
 

@@ -241,3 +241,17 @@ async fn work_that_finishes_and_asks_for_the_shutdown_itself_has_succeeded() -> 
     assert!(status.done().is_some());
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_clock_repeats_no_slot_whichever_reply_was_lost() -> TestResult {
+    for moment in (0..30).map(Duration::from_millis) {
+        let job = Job::new().await?;
+        let fault = async {
+            sleep(moment).await;
+            job.etcd.lose_next_reply();
+        };
+        assert!(tokio::join!(job.runs(0, "slot"), fault).0?);
+        assert!(!job.runs(8, "slot").await?, "lost after {moment:?}");
+    }
+    Ok(())
+}
