@@ -192,8 +192,11 @@ pub enum Loss {
     #[error("the hold was released")]
     Released,
     /// The deadline passed while etcd refused to renew the lease. Since 3.4.42, 3.5.28 and 3.6.9, etcd does so if the user
-    /// may not write one of the keys of the lease, which includes all locks of the session.
-    #[error("etcd refused to renew the lease: the user needs write permission for every lock of the session")]
+    /// may not write one of the keys of the lease, which includes all locks of the session. It also does so after the
+    /// user's password was changed.
+    #[error(
+        "etcd refused to renew the lease: the password has changed, or the user needs write permission for every lock of the session"
+    )]
     Refused,
 }
 

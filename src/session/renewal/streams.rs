@@ -236,16 +236,23 @@ impl Renewals<'_> {
                 // One member may not answer. Another one can still renew the lease. A slow login goes on meanwhile.
                 let requests = requests.clone();
                 let login = tokio::spawn(async move { requests.reauthenticate().await });
-                let _ = timeout(lease.deadline().remaining() / 3, login).await;
+                if let Ok(Ok(Err(refusal))) = timeout(lease.deadline().remaining() / 3, login).await {
+                    note_refusal(lease, &refusal.to_string());
+                }
             }
-            // Another attempt may pass: an operator can give the permission back.
-            Verdict::Never if lease.refused() => {
-                let left = lease.deadline().remaining();
-                tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), error = %explain(&error), "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
-            }
+            Verdict::Never => note_refusal(lease, &explain(&error)),
             _ => {}
         }
         StreamEnd::Broken { why: explain(&error), renewed }
+    }
+}
+
+/// Warns of the first refusal in a row. Another attempt may pass: an operator can give the permission back.
+fn note_refusal(lease: &Lease, error: &str) {
+    let is_first = lease.refused();
+    if is_first {
+        let left = lease.deadline().remaining();
+        tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), %error, "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
     }
 }
 
