@@ -86,7 +86,7 @@ impl Exchange {
         };
         self.judge(response.headers());
         // etcd may refuse a write before Raft has it.
-        if self.kind() == RequestKind::Write && !response.headers().contains_key(Status::GRPC_STATUS) {
+        if self.kind().is_proposal() && !response.headers().contains_key(Status::GRPC_STATUS) {
             self.health.note_write(sent);
         }
         Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, has_begun: false, moved })))

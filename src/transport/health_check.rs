@@ -24,6 +24,9 @@ const ANY_KEY: &str = "\0";
 /// The id that stands for "no lease".
 const NO_LEASE: i64 = 0;
 
+/// etcd refuses this when it applies the grant.
+const TOO_LONG_TTL: i64 = 9_000_000_001;
+
 impl Link {
     /// Has the member serve a request of each kind. A frozen member accepts connections, and a learner or a proxy answers,
     /// too.
@@ -90,6 +93,11 @@ async fn send(client: &mut Client, kind: RequestKind) -> Result<Option<ResponseH
         RequestKind::Read | RequestKind::Other => Ok(client.get(ANY_KEY, None).await?.take_header()),
         // etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no permission.
         RequestKind::Write => Ok(client.txn(Txn::new().and_then([TxnOp::txn(Txn::new())])).await?.take_header()),
+        RequestKind::Grant => {
+            // If all writes are slow, the overdue grant is answered meanwhile, and etcd is spared the warning.
+            Box::pin(send(client, RequestKind::Write)).await?;
+            Ok(client.lease_grant(TOO_LONG_TTL, None).await?.take_header())
+        }
         RequestKind::Watch => {
             let created = client.watch(ANY_KEY, None).await?.message().await?;
             Ok(created.ok_or_else(|| Error::WatchError("the stream ended".to_owned()))?.take_header())

@@ -11,8 +11,9 @@ pub(super) const PREFIX: usize = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RequestKind {
     Read,
-    /// All that goes through the log of Raft, also grants and logins.
+    /// All that goes through the log of Raft, also logins, but no grants.
     Write,
+    Grant,
     Watch,
     Renewal,
     /// What else users send through the session's client. Some of these wait for long, so a read decides.
@@ -41,7 +42,8 @@ impl RequestKind {
             "KV/Range" => Self::Read,
             "KV/Txn" if only_reads(body) => Self::Read,
             "KV/Txn" | "KV/Put" | "KV/DeleteRange" => Self::Write,
-            "Lease/LeaseGrant" | "Lease/LeaseRevoke" | "Auth/Authenticate" => Self::Write,
+            "Lease/LeaseGrant" => Self::Grant,
+            "Lease/LeaseRevoke" | "Auth/Authenticate" => Self::Write,
             "Watch/Watch" => Self::Watch,
             "Lease/LeaseKeepAlive" => Self::Renewal,
             _ => Self::Other,
@@ -53,10 +55,16 @@ impl RequestKind {
         matches!(self, Self::Watch | Self::Renewal)
     }
 
+    /// Returns whether requests of this kind go through the log of Raft, in their order.
+    pub(super) fn is_proposal(self) -> bool {
+        matches!(self, Self::Write | Self::Grant)
+    }
+
     pub(super) fn plural(self) -> &'static str {
         match self {
             Self::Read => "reads",
             Self::Write => "writes",
+            Self::Grant => "grants of leases",
             Self::Watch => "watches",
             Self::Renewal => "renewals",
             Self::Other => "requests",

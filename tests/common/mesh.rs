@@ -75,9 +75,11 @@ pub(crate) enum Requests {
     Writes,
     Watches,
     Renewals,
+    Grants,
 }
 
-pub(crate) const KINDS: [Requests; 4] = [Requests::Reads, Requests::Writes, Requests::Watches, Requests::Renewals];
+pub(crate) const KINDS: [Requests; 5] =
+    [Requests::Reads, Requests::Writes, Requests::Watches, Requests::Renewals, Requests::Grants];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Symptom {
@@ -96,7 +98,7 @@ pub(crate) struct Sickness {
 }
 
 impl Sickness {
-    /// Returns the kinds whose bits are set in `set`, which is below 16.
+    /// Returns the kinds whose bits are set in `set`, which is below 32.
     pub(crate) fn of(set: u8, symptom: Symptom) -> Self {
         let kinds = (0..).zip(KINDS).filter(|(bit, _)| set >> bit & 1 == 1).map(|(_, kind)| kind).collect();
         Self { kinds, symptom }
@@ -213,7 +215,7 @@ async fn inspect(sidecar: &Sidecar, request: Request) -> (Request, Option<Reques
         Some("Put" | "DeleteRange" | "LeaseRevoke") => Requests::Writes,
         Some("Watch") => Requests::Watches,
         Some("LeaseKeepAlive") => Requests::Renewals,
-        Some("LeaseGrant") => Requests::Writes,
+        Some("LeaseGrant") => Requests::Grants,
         Some("Range" | "Txn") => Requests::Reads,
         _ => return (request, None),
     };

@@ -48,7 +48,7 @@ impl Waiter {
     /// Returns the rows. A short run has only each kind alone, and all kinds together.
     fn sicknesses(self) -> impl Iterator<Item = Sickness> {
         let has_all = !short() || self == Self::Etcdctl;
-        let sets = (0..16u8).filter(move |set| has_all || matches!(set.count_ones(), 1 | 4));
+        let sets = (0..32u8).filter(move |set| has_all || matches!(set.count_ones(), 1 | 5));
         sets.flat_map(|set| [Symptom::Silence, Symptom::TimedOut].map(|symptom| Sickness::of(set, symptom)))
     }
 }
