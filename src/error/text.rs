@@ -6,6 +6,7 @@ use std::io;
 use tonic::Status;
 
 use super::remark::remark_of;
+use super::status::{AfterService, causes};
 use crate::printable::printable;
 
 /// What the client says where something else than etcd listens, or listens in another way than it was asked; and what
@@ -117,7 +118,8 @@ pub(super) fn hint(status: &Status) -> Option<&'static str> {
     let kind = status.source().map(innermost).and_then(|cause| cause.downcast_ref()).map(io::Error::kind);
     let kind = kind.map(|kind| kind.to_string()).unwrap_or_default();
     let row = HINTS.iter().find(|(part, _)| [&said, status.message(), &kind].iter().any(|text| text.contains(part)));
-    row.map(|(_, hint)| *hint)
+    let has_served = causes(status).any(|cause| cause.is::<AfterService>());
+    row.map(|(_, hint)| *hint).filter(|hint| !has_served || ![CLOSED, NO_TLS].contains(hint))
 }
 
 pub(super) fn said(status: &Status) -> String {

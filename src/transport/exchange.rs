@@ -26,10 +26,10 @@ use super::caller::Origin;
 use super::first_reply;
 use super::health::LinkHealth;
 use super::link::Link;
-use super::login::AUTHENTICATE;
+use super::login_doubt::LoginDoubt;
 use super::request_kind::{PREFIX, RequestKind};
 use super::times::SILENCE_THRESHOLD;
-use crate::error::abandoned;
+use crate::error::{abandoned, after_service};
 use crate::sync::lock;
 
 /// HTTP/2 sends so much in one frame. Others can overtake a larger request on the network.
@@ -75,13 +75,14 @@ impl Exchange {
         head: Parts,
         origin: Origin,
     ) -> Result<Response<Body>, BoxError> {
+        let doubt = head.extensions.get().cloned();
         let request = Request::from_parts(head, Body::new(Outgoing { exchange: self.clone(), body: None }));
         let sent = Instant::now();
         let mut moved = self.end_of_stream(origin);
         let response = tokio::select! {
             biased;
-            response = link.call(request) => response?,
-            () = self.until_lost(link), if origin == Origin::Crate => return Err(abandoned().into()),
+            response = link.call(request) => response.map_err(|error| after_service(Status::from_error(error)))?,
+            () = self.until_lost(link, doubt), if origin == Origin::Crate => return Err(abandoned().into()),
             Some(()) = OptionFuture::from(moved.as_mut()) => return Err(abandoned().into()),
         };
         self.judge(response.headers());
@@ -93,18 +94,27 @@ impl Exchange {
     }
 
     /// Completes when the request is probably lost: its member is replaced, or a later write has overtaken it.
-    async fn until_lost(&self, link: &Link) {
+    async fn until_lost(&self, link: &Link, doubt: Option<LoginDoubt>) {
+        // A login goes on beside its copy, because etcd may have done most of the work.
+        if let Some(doubt) = doubt {
+            Box::pin(doubt.raise_if_lost(link)).await;
+            return pending().await;
+        }
+
+        let is_small = || self.length.load(Relaxed) <= SMALL_BYTES;
         let overtaken = async {
             sleep(SILENCE_THRESHOLD).await;
-            if self.uri.path() == AUTHENTICATE {
-                // Others overtake it while etcd checks the password. Only behind a proxy can a copy help.
-                Box::pin(link.look_for_spread()).await;
-            } else if self.kind() == RequestKind::Write && self.length.load(Relaxed) <= SMALL_BYTES {
+            if self.kind().is_proposal() && is_small() {
                 return self.health.until_overtaken().await;
             }
             pending().await
         };
         self.health.replaced.run_until_cancelled(overtaken).await;
+
+        // Health checks wait behind a long upload, so any other member looks better. The same would happen there.
+        if !is_small() {
+            pending().await
+        }
     }
 
     /// Returns what ends the request after its response has begun.
@@ -200,6 +210,6 @@ impl http_body::Body for Incoming {
                 self.exchange.judge(trailers);
             }
         }
-        Poll::Ready(frame)
+        Poll::Ready(frame.map(|frame| frame.map_err(after_service)))
     }
 }

@@ -16,6 +16,7 @@ use super::route::Route;
 use super::search::search;
 use super::times::SILENCE_THRESHOLD;
 use super::warnings;
+use crate::error::after_service;
 
 /// A connection that receives so many bytes during a check is busy with a large reply.
 const BUSY_BYTES: usize = 4_096;
@@ -55,7 +56,7 @@ fn stay(old: &Link, status: Status, begun: Instant) -> Result<Link, Status> {
         old.health.unanswered().excuse(Instant::now());
     }
     complain(old);
-    if is_alive { Ok(old.clone()) } else { Err(status) }
+    if is_alive { Ok(old.clone()) } else { Err(after_service(status)) }
 }
 
 /// Returns whether the member behind `old` cannot serve streams, although that behind `new` can.

@@ -1,11 +1,11 @@
 //! Requests that check whether a member serves a kind. They take the way through etcd that all of their kind take, but they
-//! change nothing, and etcd logs none of them. A refusal that every member would give is an answer, too.
+//! change nothing, and etcd logs only a grant or a slow read. A refusal that every member would give is an answer, too.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error, ResponseHeader, Txn, TxnOp};
-use futures_util::future::{Either, join_all, select, try_join_all};
+use futures_util::future::{Either, select, try_join_all};
 use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -15,9 +15,6 @@ use super::request_kind::RequestKind;
 use super::status_class::StatusClass;
 use super::times::CALL_TIMEOUT;
 use crate::error::{Verdict, verdict};
-
-/// Twice round three members.
-const SPREAD_SAMPLES: usize = 6;
 
 const ANY_KEY: &str = "\0";
 
@@ -50,16 +47,6 @@ impl Link {
         };
         let comparisons: FuturesUnordered<_> = kinds.iter().copied().map(is_worse).collect();
         comparisons.try_any(std::future::ready).await
-    }
-
-    /// Finds out whether several members answer on this link. Each answers an empty transaction by itself, and without a login.
-    pub(super) async fn look_for_spread(&self) {
-        let ask = async |_| {
-            let reply = self.client(None).await.ok()?.txn(Txn::new()).await.ok()?;
-            self.health.read_header(&reply.header()?.0);
-            Some(())
-        };
-        join_all((0..SPREAD_SAMPLES).map(ask)).await;
     }
 
     async fn check_one(&self, kind: RequestKind) -> Result<(), Status> {

@@ -10,10 +10,12 @@
 use std::sync::Arc;
 
 use etcd_client::{Client, ConnectOptions, Error, GetOptions};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::link::{Link, status_of, unreachable};
 use super::login::is_without_authentication;
+use super::times::LOGIN_TIMEOUT;
 use crate::error::{Verdict, verdict};
 use crate::name::Revision;
 
@@ -47,7 +49,8 @@ impl ClusterIdentity {
     pub(super) async fn prove(&self, link: &Link, options: &ConnectOptions) -> Result<(), Status> {
         let mut is_same = self.are_known_to(link, None).await;
         if is_same.is_err() {
-            is_same = self.are_known_to(link, Some(options.clone())).await;
+            let logging_in = timeout(LOGIN_TIMEOUT, self.are_known_to(link, Some(options.clone())));
+            is_same = logging_in.await.map_err(|_| unreachable("no answer"))?;
         }
         match is_same {
             Ok(true) => Ok(()),

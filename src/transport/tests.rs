@@ -52,9 +52,7 @@ async fn put(client: &Client) {
 }
 
 fn link(transport: &Transport) -> Link {
-    let current = transport.0.current.lock().unwrap().as_ref().expect("a request was sent").outcome.clone();
-    let Some(Ok(current)) = current.now_or_never() else { panic!("no member answered") };
-    current.link
+    transport.links.last_found().expect("a member has answered")
 }
 
 /// A headless service of Kubernetes is such a name.
@@ -264,14 +262,14 @@ async fn a_founder_never_counts_as_joined() {
     replaced.0.members[0].id = 1;
     let members = KnownMembers::default();
     for list in [replaced, founded] {
-        members.learn(&list, &link(&transport), &transport.0.route.names).await;
+        members.learn(&list, &link(&transport), &transport.route.names).await;
     }
     assert!(members.identity().is_none());
 }
 
 async fn knows_members(transport: &Transport) {
     let begun = Instant::now();
-    while transport.0.route.members.member_list().is_none() {
+    while transport.route.members.member_list().is_none() {
         assert!(begun.elapsed() < LIMIT, "the members are not known");
         sleep(Duration::from_millis(10)).await;
     }

@@ -1,4 +1,4 @@
-//! The times that the parts of a connection share. `docs/architecture.md` says what happens without each.
+//! The times that the parts of a connection share.
 
 use std::time::Duration;
 
@@ -16,3 +16,7 @@ pub(super) const HEAD_START: Duration = Duration::from_millis(150);
 
 /// The one pace of an outage: between two dials, two health checks, or two searches.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A login that takes longer counts as lost without another reason. etcd reports a lost proposal after 7 s, but nothing limits
+/// how long it needs for the passwords of a fleet.
+pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);

@@ -249,3 +249,37 @@ async fn a_fenced_write_does_not_wait_for_a_search_that_is_about_another_kind() 
     until("the watch has timed out", async || write().await.succeeded() && watching.is_finished()).await;
     Ok(())
 }
+
+/// Together they would fill HTTP/2's usual window for the connection, of 5 MiB.
+#[tokio::test]
+async fn watches_that_the_user_does_not_read_stop_nothing_else() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let session = world.session().await?;
+    let mut watches = Vec::new();
+    for _ in 0..8 {
+        watches.push(session.client().watch("data", None).await?);
+    }
+    let mut read = session.client().watch("data", None).await?;
+    read.message().await?;
+    for _ in 0..3 {
+        world.client().put("data", vec![0; 700_000], None).await?;
+        assert!(soon("an event beside the unread ones", read.message()).await?.is_some());
+    }
+    soon("a lock", session.mutex("name").lock()).await?.unlock().await?;
+    Ok(session.close().await?)
+}
+
+#[tokio::test]
+async fn a_crash_under_a_transaction_is_not_blamed_on_the_settings() -> TestResult {
+    let (log, _logging) = Log::of_thread();
+    let world = World::on(Etcd::start().await?).await?;
+    let guard = world.session().await?.mutex("name").lock().await?;
+    world.etcd.pause(0)?;
+    let mut write = std::pin::pin!(guard.txn(Txn::new()));
+    assert!(timeout(Duration::from_millis(100), &mut write).await.is_err());
+    world.etcd.kill(0)?;
+    let error = write.await.unwrap_err();
+    let said = format!("{error} {}", log.written());
+    assert!(!said.contains("another port"), "{said}");
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! Gives each request the link in use, and begins the search for another one when that link is not fit.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use futures_util::future::{BoxFuture, FutureExt, Shared};
+use http::{Request, Response};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{Status, body::Body};
+use tower::BoxError;
+
+use super::caller::Origin;
+use super::exchange::Exchange;
+use super::failover;
+use super::link::Link;
+use super::login::TOKEN;
+use super::request_kind::RequestKind;
+use super::route::Route;
+use super::status_class::most_telling;
+use super::times::{CALL_TIMEOUT, RETRY_INTERVAL};
+use crate::error::unsent;
+use crate::sync::lock;
+
+/// How often a request goes to another member because nothing of it was sent.
+const RESENDS: u32 = 3;
+
+/// One link after the other. Clones share them.
+#[derive(Clone)]
+pub(super) struct Links(Arc<SharedLinks>);
+
+struct SharedLinks {
+    route: Arc<Route>,
+    current: Mutex<Option<Current>>,
+    /// Connections end with the runtime in which they begin. Requests may come from others.
+    runtime: Handle,
+}
+
+/// The newest search, and the given endpoints with which it began.
+#[derive(Clone)]
+struct Current {
+    endpoints: Arc<[String]>,
+    outcome: SearchOutcome,
+    /// The link that was in use before, until the search ends.
+    old: Weak<Found>,
+}
+
+type SearchOutcome = Shared<BoxFuture<'static, Result<Found, Failed>>>;
+
+#[derive(Clone)]
+struct Found {
+    link: Link,
+    _tending: Arc<AbortOnDropHandle<()>>,
+}
+
+/// A search that found nobody. Requests share its error until the next one may begin: while etcd is away, thousands of them
+/// would otherwise keep it, and the name servers, busy.
+#[derive(Clone)]
+struct Failed {
+    status: Status,
+    again: Instant,
+    /// The link that was in use last. Its streams go on until another member serves.
+    old: Option<Arc<Found>>,
+}
+
+impl Failed {
+    fn new(status: Status, old: Option<Arc<Found>>) -> Self {
+        Self { status, again: Instant::now() + RETRY_INTERVAL.mul_f64(fastrand::f64()), old }
+    }
+}
+
+impl Links {
+    pub(super) fn new(route: Arc<Route>) -> Self {
+        Self(Arc::new(SharedLinks { route, current: Mutex::default(), runtime: Handle::current() }))
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.0.runtime
+    }
+
+    #[cfg(test)]
+    pub(super) fn last_found(&self) -> Option<Link> {
+        let outcome = lock(&self.0.current).as_ref()?.outcome.clone();
+        Some(outcome.now_or_never()?.ok()?.link)
+    }
+
+    /// Returns the link for a request of this kind.
+    pub(super) async fn link_for(&self, kind: RequestKind, origin: Origin) -> Result<Link, Status> {
+        let Current { outcome, old, .. } = self.newest_search();
+        let meanwhile = async {
+            let old = old.upgrade()?.link.clone();
+            tokio::select! {
+                () = old.health.until_fit_for(kind) => {}
+                // If another member wins, the crate sends its request again.
+                () = old.health.until_only_silent(), if origin == Origin::Crate => {}
+            }
+            Some(old)
+        };
+        tokio::select! {
+            biased;
+            outcome = outcome => outcome.map(|found| found.link).map_err(|failed| unsent(failed.status)),
+            Some(old) = meanwhile => Ok(old),
+        }
+    }
+
+    /// Returns the search that has found the link in use. Begins another one if that link is not fit.
+    fn newest_search(&self) -> Current {
+        let mut current = lock(&self.0.current);
+        let endpoints = self.0.route.given.endpoints();
+        let mut old = None;
+        let mut earlier = None;
+        if let Some(last) = current.as_ref().filter(|last| Arc::ptr_eq(&last.endpoints, &endpoints)) {
+            match last.outcome.clone().now_or_never() {
+                None => return last.clone(),
+                Some(Ok(found)) if found.link.health.is_fit() => return last.clone(),
+                Some(Err(failed)) if Instant::now() < failed.again => return last.clone(),
+                Some(Ok(found)) => old = Some(Arc::new(found)),
+                Some(Err(failed)) => {
+                    old = failed.old;
+                    earlier = Some(failed.status);
+                }
+            }
+        }
+        let weak = old.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        let outcome = self.search(endpoints.clone(), old, earlier);
+        current.insert(Current { endpoints, outcome, old: weak }).clone()
+    }
+
+    /// Searches in a task of its own, because a caller with a short limit gives up before the search ends. The last search has
+    /// failed for the `earlier` reason, if it has.
+    fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Found>>, earlier: Option<Status>) -> SearchOutcome {
+        let route = self.0.route.clone();
+        let links = Arc::downgrade(&self.0);
+        let search = self.0.runtime.spawn(async move {
+            let found = route.find(&endpoints, old.as_ref().map(|old| &old.link)).await;
+            let link = found.map_err(|status| Failed::new(most_telling(status, earlier), old.clone()))?;
+            if let Some(old) = old {
+                if old.link.is(&link) {
+                    return Ok(Found::clone(&old));
+                }
+                tokio::spawn(Self::supervise_streams(links.clone(), old.link.clone()));
+            }
+            let tended = link.clone();
+            let tending = tokio::spawn(async move {
+                tokio::select! {
+                    () = route.follow(&tended) => {}
+                    () = Self::supervise(links, &tended) => {}
+                }
+            });
+            Ok(Found { link, _tending: AbortOnDropHandle::new(tending).into() })
+        });
+        let ended = |_| Err(Failed::new(Status::unknown("the runtime of the connection has shut down"), None));
+        async move { search.await.unwrap_or_else(ended) }.boxed().shared()
+    }
+
+    /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A search that
+    /// finds another link ends this task.
+    async fn supervise(links: Weak<SharedLinks>, link: &Link) {
+        while !link.health.is_over() {
+            link.health.until_overdue().await;
+            if let Some(links) = links.upgrade() {
+                Self(links).newest_search();
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Checks the member of a link that is not in use any more, for as long as the user has streams there.
+    async fn supervise_streams(links: Weak<SharedLinks>, old: Link) {
+        let checking = async {
+            while let Some(links) = links.upgrade().filter(|_| !old.health.is_over()) {
+                let new = Self(links).link_for(RequestKind::Read, Origin::User).await;
+                if let Ok(new) = new
+                    && failover::is_dead(&old, &new).await
+                {
+                    old.health.is_dead.send_replace(true);
+                    return;
+                }
+                sleep(CALL_TIMEOUT).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = old.health.is_dead.closed() => {}
+            () = checking => {}
+        }
+    }
+
+    pub(super) async fn send(self, request: Request<Body>, origin: Origin) -> Result<Response<Body>, BoxError> {
+        let (mut head, mut body) = request.into_parts();
+        let login = &self.0.route.login;
+        let credentials = login.prepare(&mut head);
+        let mut resends = 0;
+        loop {
+            let link = self.link_for(RequestKind::of(head.uri.path(), &[]), origin).await?;
+            link.keep_token(head.headers.get(TOKEN));
+            let exchange = Exchange::new(link.health.clone(), head.uri.clone(), body);
+            let error = match exchange.send(&link, head.clone(), origin).await {
+                Ok(response) => {
+                    let status = Status::from_header_map(response.headers());
+                    return Ok(status.and_then(|status| login.instead(credentials, &status)).unwrap_or(response));
+                }
+                Err(error) => error,
+            };
+            let Some(unread) = exchange.take_unread().filter(|_| resends < RESENDS) else { return Err(error) };
+            link.health.end();
+            body = unread;
+            resends += 1;
+        }
+    }
+}
