@@ -19,6 +19,7 @@ use http::{Request, Response, Uri, request::Parts};
 use http_body::Frame;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::{Code, Status, body::Body};
 use tower::BoxError;
 
@@ -26,7 +27,7 @@ use super::caller::Origin;
 use super::first_reply;
 use super::health::LinkHealth;
 use super::link::Link;
-use super::login_doubt::LoginDoubt;
+use super::login::AUTHENTICATE;
 use super::request_kind::{PREFIX, RequestKind};
 use super::times::SILENCE_THRESHOLD;
 use crate::error::{abandoned, after_service};
@@ -43,6 +44,7 @@ pub(super) struct Exchange {
     /// How many bytes have left.
     length: AtomicUsize,
     unread: Mutex<Option<Body>>,
+    _open: TaskTrackerToken,
 }
 
 struct Outgoing {
@@ -61,6 +63,7 @@ struct Incoming {
 impl Exchange {
     pub(super) fn new(health: Arc<LinkHealth>, uri: Uri, body: Body) -> Arc<Self> {
         Arc::new(Self {
+            _open: health.open_requests.token(),
             health,
             uri,
             kind: OnceLock::new(),
@@ -75,14 +78,13 @@ impl Exchange {
         head: Parts,
         origin: Origin,
     ) -> Result<Response<Body>, BoxError> {
-        let doubt = head.extensions.get().cloned();
         let request = Request::from_parts(head, Body::new(Outgoing { exchange: self.clone(), body: None }));
         let sent = Instant::now();
         let mut moved = self.end_of_stream(origin);
         let response = tokio::select! {
             biased;
             response = link.call(request) => response.map_err(|error| after_service(Status::from_error(error)))?,
-            () = self.until_lost(link, doubt), if origin == Origin::Crate => return Err(abandoned().into()),
+            () = self.until_lost(), if origin == Origin::Crate => return Err(abandoned().into()),
             Some(()) = OptionFuture::from(moved.as_mut()) => return Err(abandoned().into()),
         };
         self.judge(response.headers());
@@ -94,10 +96,9 @@ impl Exchange {
     }
 
     /// Completes when the request is probably lost: its member is replaced, or a later write has overtaken it.
-    async fn until_lost(&self, link: &Link, doubt: Option<LoginDoubt>) {
-        // A login goes on beside its copy, because etcd may have done most of the work.
-        if let Some(doubt) = doubt {
-            Box::pin(doubt.raise_if_lost(link)).await;
+    async fn until_lost(&self) {
+        // A login has rules of its own, in `login/doubt.rs`.
+        if self.uri.path() == AUTHENTICATE {
             return pending().await;
         }
 

@@ -7,6 +7,7 @@ use etcd_client::proto::PbResponseHeader;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tonic::Status;
 
 use super::caller::Spread;
@@ -36,6 +37,9 @@ pub(super) struct LinkHealth {
     /// The id of the member in the last reply, or 0.
     member: AtomicU64,
     pub(super) spread: Spread,
+    /// Each request has a token until the end of its response. Health checks have none.
+    pub(super) open_requests: TaskTracker,
+    pub(super) open_logins: TaskTracker,
 }
 
 impl LinkHealth {

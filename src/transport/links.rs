@@ -1,5 +1,7 @@
 //! Gives each request the link in use, and begins the search for another one when that link is not fit.
 
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
@@ -187,6 +189,16 @@ impl Links {
     }
 
     pub(super) async fn send(self, request: Request<Body>, origin: Origin) -> Result<Response<Body>, BoxError> {
+        self.send_beside(request, origin, |_| pending()).await
+    }
+
+    /// Sends a request, and meanwhile lets `watch` run on the link that has taken it.
+    pub(super) async fn send_beside<F: Future<Output = Infallible>>(
+        &self,
+        request: Request<Body>,
+        origin: Origin,
+        watch: impl Fn(Link) -> F,
+    ) -> Result<Response<Body>, BoxError> {
         let (mut head, mut body) = request.into_parts();
         let login = &self.0.route.login;
         let credentials = login.prepare(&mut head);
@@ -195,7 +207,12 @@ impl Links {
             let link = self.link_for(RequestKind::of(head.uri.path(), &[]), origin).await?;
             link.keep_token(head.headers.get(TOKEN));
             let exchange = Exchange::new(link.health.clone(), head.uri.clone(), body);
-            let error = match exchange.send(&link, head.clone(), origin).await {
+            let outcome = tokio::select! {
+                biased;
+                outcome = exchange.send(&link, head.clone(), origin) => outcome,
+                never = watch(link.clone()) => match never {},
+            };
+            let error = match outcome {
                 Ok(response) => {
                     let status = Status::from_header_map(response.headers());
                     return Ok(status.and_then(|status| login.instead(credentials, &status)).unwrap_or(response));

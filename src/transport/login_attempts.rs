@@ -1,6 +1,6 @@
 //! Sends one login, and a copy when there is [a reason](super::login_doubt) to think it lost. The first answer of etcd counts.
 
-use std::future::ready;
+use std::future::{pending, ready};
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -12,7 +12,7 @@ use tonic::{Code, Status, body::Body};
 
 use super::caller::Origin;
 use super::links::Links;
-use super::login_doubt::LoginDoubt;
+use super::login_doubt::LoginAttempt;
 use super::times::{LOGIN_TIMEOUT, RETRY_INTERVAL};
 use crate::error::{Verdict, verdict};
 
@@ -49,8 +49,9 @@ pub(super) async fn send(links: Links, request: Request<Bytes>) -> Result<LoginR
     let begun = Instant::now();
     let mut attempts = FuturesUnordered::new();
     loop {
-        let doubt = LoginDoubt { is_copy: !attempts.is_empty(), raised: CancellationToken::new() };
-        attempts.push(attempt(links.clone(), request.clone(), doubt.clone()));
+        let doubt = CancellationToken::new();
+        let attempt = if attempts.is_empty() { LoginAttempt::First } else { LoginAttempt::Copy };
+        attempts.push(send_once(&links, request.clone(), attempt, doubt.clone()));
 
         // The limit doubles, so that etcd catches up however slow it is.
         let until = Instant::now() + LOGIN_TIMEOUT + begun.elapsed();
@@ -58,7 +59,7 @@ pub(super) async fn send(links: Links, request: Request<Bytes>) -> Result<LoginR
             let outcome = tokio::select! {
                 biased;
                 outcome = attempts.select_next_some() => outcome,
-                _ = timeout_at(until, doubt.raised.cancelled()) => break,
+                _ = timeout_at(until, doubt.cancelled()) => break,
             };
             if attempts.is_empty() || outcome.as_ref().is_ok_and(LoginReply::is_final) {
                 return outcome;
@@ -69,12 +70,25 @@ pub(super) async fn send(links: Links, request: Request<Bytes>) -> Result<LoginR
     }
 }
 
-/// Raises the doubt at the latest when it ends.
-async fn attempt(links: Links, mut request: Request<Bytes>, doubt: LoginDoubt) -> Result<LoginReply, Status> {
-    let _raises = doubt.raised.clone().drop_guard();
-    request.extensions_mut().insert(doubt);
+/// Cancels `doubt` if the attempt seems lost, and at the latest when it ends. It goes on in doubt, because etcd may have done most
+/// of the work.
+async fn send_once(
+    links: &Links,
+    request: Request<Bytes>,
+    attempt: LoginAttempt,
+    doubt: CancellationToken,
+) -> Result<LoginReply, Status> {
+    let _ends = doubt.clone().drop_guard();
+    let watch = |link| {
+        let doubt = &doubt;
+        async move {
+            attempt.until_doubted(link, links).await;
+            doubt.cancel();
+            pending().await
+        }
+    };
     let request = request.map(|message| Body::new(Full::new(message)));
-    let (head, body) = links.send(request, Origin::Crate).await.map_err(Status::from_error)?.into_parts();
+    let (head, body) = links.send_beside(request, Origin::Crate, watch).await.map_err(Status::from_error)?.into_parts();
     let body = body.collect().await?;
     let trailers = body.trailers().cloned();
     Ok(LoginReply { response: Response::from_parts(head, body.to_bytes()), trailers })

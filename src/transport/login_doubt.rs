@@ -1,6 +1,7 @@
 //! The reasons to think that a login is lost. That it is slow is none, and other writes overtake it while etcd checks the password.
 //!
-//! 1. Its member is replaced.
+//! 1. Its member is replaced, and fails a write that the new one serves promptly. While all members are busy with passwords,
+//!    they replace each other by chance.
 //! 2. etcd has a new leader. A follower says nothing for 7 s if it has passed the login on to the old one.
 //! 3. A proxy spreads the requests, and may have given the login to a member that hangs.
 //!
@@ -10,35 +11,34 @@
 use etcd_client::Txn;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_util::sync::CancellationToken;
 
+use super::caller::Origin;
 use super::link::Link;
+use super::links::Links;
 use super::request_kind::RequestKind;
 use super::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 
 /// Twice round three members.
 const SPREAD_SAMPLES: usize = 6;
 
-/// Travels with one attempt to log in.
-#[derive(Clone)]
-pub(super) struct LoginDoubt {
-    pub(super) is_copy: bool,
-    pub(super) raised: CancellationToken,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoginAttempt {
+    First,
+    Copy,
 }
 
-impl LoginDoubt {
-    /// Watches the link that has just taken the attempt.
-    pub(super) async fn raise_if_lost(self, link: &Link) {
+impl LoginAttempt {
+    /// Completes when there is a reason. `link` has just taken the attempt.
+    pub(super) async fn until_doubted(self, link: Link, links: &Links) {
         tokio::select! {
-            () = link.health.replaced.cancelled() => {}
-            true = self.is_lost_beyond(link) => {}
-            () = keep_checking(link) => {}
+            () = until_outdone(&link, links) => {}
+            true = self.is_lost_beyond(&link) => {}
+            () = keep_checking(&link) => {}
         }
-        self.raised.cancel();
     }
 
     /// Looks for the reasons 2 and 3.
-    async fn is_lost_beyond(&self, link: &Link) -> bool {
+    async fn is_lost_beyond(self, link: &Link) -> bool {
         // Most logins end before that, and no election does.
         sleep(SILENCE_THRESHOLD).await;
 
@@ -50,16 +50,32 @@ impl LoginDoubt {
         let all_answer = timeout(limit, samples.all(async |term| term.is_some())).await == Ok(true);
         if link.health.spread.is_seen() {
             sleep_until(asked + SILENCE_THRESHOLD).await;
-            return !self.is_copy || !all_answer;
+            return self == Self::First || !all_answer;
         }
 
-        while !self.is_copy && asked.elapsed() < CALL_TIMEOUT {
+        while self == Self::First && asked.elapsed() < CALL_TIMEOUT {
             sleep(SILENCE_THRESHOLD).await;
-            if raft_term(link).await > first_term {
+            if raft_term(link).await.zip(first_term).is_some_and(|(now, first)| now > first) {
                 return true;
             }
         }
         false
+    }
+}
+
+/// Waits for reason 1. The longer the login has taken, the more time its member gets.
+async fn until_outdone(old: &Link, links: &Links) {
+    const WRITE: &[RequestKind] = &[RequestKind::Write];
+    let sent = Instant::now();
+    old.health.replaced.cancelled().await;
+    loop {
+        if let Ok(new) = links.link_for(RequestKind::Write, Origin::Crate).await
+            && let Ok(Ok(())) = timeout(SILENCE_THRESHOLD, new.check(WRITE)).await
+            && let Ok(true) = old.is_worse(&new, WRITE, sent.elapsed() / 2).await
+        {
+            return;
+        }
+        sleep(sent.elapsed() / 4).await;
     }
 }
 

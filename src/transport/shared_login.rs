@@ -25,16 +25,23 @@ use super::caller::Origin;
 use super::links::Links;
 use super::login_attempts::{self, LoginReply};
 use super::request_kind::RequestKind;
+use super::times::{CALL_TIMEOUT, LOGIN_TIMEOUT};
 use crate::sync::lock;
 
-/// How long an answer waits for a caller. No back-off is longer, and a token lasts for minutes by default.
-const ANSWER_RETENTION: Duration = Duration::from_secs(15);
+/// After a slow login, etcd still refuses requests that have left with the old token. For so long, these get the same new one.
+const SLOW_TOKEN_RETENTION: Duration = Duration::from_secs(3);
 
 const FIRST_REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_REFUSAL_PAUSE: Duration = Duration::from_secs(30);
 
-/// How a login has ended, and when.
-type Answer = Shared<BoxFuture<'static, Result<(LoginReply, Instant), Status>>>;
+type Answer = Shared<BoxFuture<'static, Result<EndedLogin, Status>>>;
+
+#[derive(Clone)]
+struct EndedLogin {
+    reply: LoginReply,
+    begun: Instant,
+    ended: Instant,
+}
 
 #[derive(Clone, Default)]
 pub(super) struct SharedLogin(Arc<Mutex<Logins>>);
@@ -43,15 +50,11 @@ pub(super) struct SharedLogin(Arc<Mutex<Logins>>);
 #[derive(Default)]
 struct Logins {
     unclaimed: HashMap<Bytes, Answer>,
+    /// The last message that etcd has accepted.
     accepted: Option<Bytes>,
-    refusal: Option<LoginRefusal>,
-}
-
-/// What etcd says by now to the message that it has accepted last.
-struct LoginRefusal {
-    reply: LoginReply,
-    since: Instant,
-    until: Instant,
+    /// What callers with that message get without a request, and until when.
+    kept: Option<(LoginReply, Instant)>,
+    refused_since: Option<Instant>,
 }
 
 impl SharedLogin {
@@ -59,61 +62,65 @@ impl SharedLogin {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         // As for any request, the time limit begins when there is a link.
-        let timeout = links.link_for(RequestKind::Write, Origin::Crate).await?.timeout;
-        Ok(timeout.apply(self.share(&links, request)).await?.into_response())
+        let limits = links.link_for(RequestKind::Write, Origin::Crate).await?.limits;
+        Ok(limits.apply(self.share(&links, request)).await?.into_response())
     }
 
     async fn share(&self, links: &Links, request: Request<Bytes>) -> Result<LoginReply, Status> {
         let message = request.body().clone();
-        if let Some(refusal) = lock(&self.0).refusal_of(&message) {
-            return Ok(refusal);
+        if let Some(reply) = lock(&self.0).kept_for(&message) {
+            return Ok(reply);
         }
         let answer = lock(&self.0).join_or_begin(links, request);
-        let (reply, _) = answer.await?;
-        if reply.is_final() {
-            lock(&self.0).claim(message, &reply);
+        let login = answer.await?;
+        if login.reply.is_final() {
+            lock(&self.0).claim(message, &login);
         }
-        Ok(reply)
+        Ok(login.reply)
     }
 }
 
 impl Logins {
-    fn refusal_of(&self, message: &Bytes) -> Option<LoginReply> {
-        let refusal = self.refusal.as_ref().filter(|refusal| Instant::now() < refusal.until)?;
-        (self.accepted.as_ref() == Some(message)).then(|| refusal.reply.clone())
+    fn kept_for(&self, message: &Bytes) -> Option<LoginReply> {
+        let (reply, until) = self.kept.as_ref()?;
+        (self.accepted.as_ref() == Some(message) && Instant::now() < *until).then(|| reply.clone())
     }
 
     fn join_or_begin(&mut self, links: &Links, request: Request<Bytes>) -> Answer {
         self.unclaimed.retain(|_, answer| match answer.clone().now_or_never() {
             None => true,
-            Some(Ok((reply, came))) => reply.is_final() && came.elapsed() < ANSWER_RETENTION,
+            Some(Ok(login)) => login.reply.is_final() && login.ended.elapsed() < LOGIN_TIMEOUT,
             Some(Err(_)) => false,
         });
         self.unclaimed.entry(request.body().clone()).or_insert_with(|| begin(links, request)).clone()
     }
 
     /// Notes that a caller has got a final reply.
-    fn claim(&mut self, message: Bytes, reply: &LoginReply) {
+    fn claim(&mut self, message: Bytes, login: &EndedLogin) {
         // The next login may have begun since another caller got the same reply.
         if self.unclaimed.get(&message).is_some_and(|answer| answer.peek().is_some()) {
             self.unclaimed.remove(&message);
         }
 
-        if !reply.is_refusal() {
+        let now = Instant::now();
+        if !login.reply.is_refusal() {
+            let was_slow = login.ended - login.begun >= CALL_TIMEOUT;
+            self.kept = was_slow.then(|| (login.reply.clone(), now + SLOW_TOKEN_RETENTION));
             self.accepted = Some(message);
-            self.refusal = None;
+            self.refused_since = None;
         } else if self.accepted == Some(message) {
-            let now = Instant::now();
-            let since = self.refusal.as_ref().map_or(now, |refusal| refusal.since);
-            let until = now + (now - since).clamp(FIRST_REFUSAL_PAUSE, LONGEST_REFUSAL_PAUSE);
-            self.refusal = Some(LoginRefusal { reply: reply.clone(), since, until });
+            let since = *self.refused_since.get_or_insert(now);
+            let pause = (now - since).clamp(FIRST_REFUSAL_PAUSE, LONGEST_REFUSAL_PAUSE);
+            self.kept = Some((login.reply.clone(), now + pause));
         }
     }
 }
 
 fn begin(links: &Links, request: Request<Bytes>) -> Answer {
     let sending = login_attempts::send(links.clone(), request);
-    let task = AbortOnDropHandle::new(links.runtime().spawn(async { Ok((sending.await?, Instant::now())) }));
+    let begun = Instant::now();
+    let login = async move { sending.await.map(|reply| EndedLogin { reply, begun, ended: Instant::now() }) };
+    let task = AbortOnDropHandle::new(links.runtime().spawn(login));
     let ended = |_| Err(Status::unknown("the runtime of the connection has shut down"));
     task.map(move |outcome| outcome.unwrap_or_else(ended)).boxed().shared()
 }

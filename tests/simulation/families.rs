@@ -515,6 +515,15 @@ fn slow_logins() {
     });
 }
 
+/// etcd is so busy that a ping takes longer than its limit.
+#[test]
+fn very_slow_logins() {
+    simulate(|plan| {
+        plan.members = 1;
+        crash(logging_in(plan, 4, 60_000, 1.25), ALL, 1_000);
+    });
+}
+
 /// etcd's leader crashes while the passwords are checked, and the logins are lost without a word.
 #[test]
 fn lost_logins() {

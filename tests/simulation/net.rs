@@ -76,7 +76,9 @@ async fn carry(line: Line, direction: Direction, from: &mut ReadHalf<DuplexStrea
         let mut buffer = vec![0; 4_096];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             (now(), line.id, &buffer[..length]).hash(&mut *WORLD.hash.lock().unwrap());
-            let _ = sender.send((now() + one_way(line.member, direction), buffer[..length].to_vec()));
+            // A member that checks passwords also answers pings late.
+            let leaves = WORLD.passwords[line.member].free_at();
+            let _ = sender.send((leaves + one_way(line.member, direction), buffer[..length].to_vec()));
         }
     };
     let deliver = async {

@@ -52,8 +52,12 @@ pub(crate) struct Processor {
 }
 
 impl Processor {
+    pub(crate) fn free_at(&self) -> Millis {
+        self.free_at.load(Relaxed).max(now())
+    }
+
     pub(crate) async fn work(&self, takes: Millis) {
-        let done = self.free_at.load(Relaxed).max(now()) + takes;
+        let done = self.free_at() + takes;
         self.free_at.store(done, Relaxed);
         peak(Figure::Backlog, done - now());
         sleep_until(done).await;
