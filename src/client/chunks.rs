@@ -7,7 +7,7 @@ use super::requests::Requests;
 use crate::error::{Error, Result};
 
 /// How many keys the first request reads. By default, etcd allows 128 operations.
-const CHUNK: usize = 100;
+const KEYS_PER_READ: usize = 100;
 
 impl Requests {
     /// Returns what each of the keys holds, or `None` if it does not exist. The keys may be read at different revisions.
@@ -17,7 +17,7 @@ impl Requests {
         options: &GetOptions,
     ) -> Result<Vec<Option<KeyValue>>> {
         let mut found = Vec::with_capacity(keys.len());
-        let mut size = CHUNK;
+        let mut size = KEYS_PER_READ;
         while !keys.is_empty() {
             let (chunk, rest) = keys.split_at(size.min(keys.len()));
             match self.get_together(chunk, options).await {

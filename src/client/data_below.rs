@@ -13,20 +13,20 @@ use crate::printable::printable;
 use crate::sync::lock;
 
 /// From this many bytes in one reply on, the data costs more than the lock.
-const MUCH: usize = 256 * 1024;
+const WARNING_THRESHOLD_BYTES: usize = 256 * 1024;
 
 /// The prefixes for which this process has warned.
 static WARNED: Mutex<BTreeSet<Box<str>>> = Mutex::new(BTreeSet::new());
 
 /// Looks at a reply that lists the queue of one of the `names`.
 pub(crate) fn check_list(names: &[&Name], reply: &GetResponse) {
-    if reply.0.encoded_len() < MUCH {
+    if reply.0.encoded_len() < WARNING_THRESHOLD_BYTES {
         return;
     }
     for name in names {
         let mut data: Vec<_> = reply.kvs().iter().filter(|kv| is_data(name, kv)).collect();
         let bytes: usize = data.iter().map(|kv| kv.key().len() + kv.value().len()).sum();
-        if bytes < MUCH {
+        if bytes < WARNING_THRESHOLD_BYTES {
             continue;
         }
         let is_first = lock(&WARNED).insert(name.prefix().into());
@@ -47,7 +47,7 @@ pub(crate) fn check_list(names: &[&Name], reply: &GetResponse) {
 
 /// Does the same for each list in the reply to a transaction.
 pub(crate) fn check_txn(names: &[&Name], reply: &TxnResponse) {
-    if reply.0.encoded_len() < MUCH {
+    if reply.0.encoded_len() < WARNING_THRESHOLD_BYTES {
         return;
     }
     for response in reply.op_responses() {

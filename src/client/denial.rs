@@ -7,7 +7,7 @@ use crate::error::{is_denied, with_remark};
 use crate::name::RESERVED;
 
 /// How many keys an error names.
-const SHOWN: usize = 4;
+const MOST_NAMED_KEYS: usize = 4;
 
 const KNOWN_USER: &str =
     "Also check that etcd knows the user: without a password, that is the common name of the certificate";
@@ -46,9 +46,9 @@ fn remark(keys: &[Vec<u8>]) -> String {
             distinct.push(key);
         }
     }
-    let mut shown: Vec<_> = distinct.iter().take(SHOWN).map(|key| format!("{key:?}")).collect();
-    if distinct.len() > SHOWN {
-        shown.push(format!("and {} more", distinct.len() - SHOWN));
+    let mut shown: Vec<_> = distinct.iter().take(MOST_NAMED_KEYS).map(|key| format!("{key:?}")).collect();
+    if distinct.len() > MOST_NAMED_KEYS {
+        shown.push(format!("and {} more", distinct.len() - MOST_NAMED_KEYS));
     }
     let asked = format!("(asked for {})", shown.join(", "));
     // Beside other keys, the crate's own are rarely the cause: the session has written one of them when it opened.

@@ -28,7 +28,7 @@ use super::first_reply;
 use super::health::LinkHealth;
 use super::link::Link;
 use super::login::AUTHENTICATE;
-use super::request_kind::{PREFIX, RequestKind};
+use super::request_kind::{MESSAGE_PREFIX_BYTES, RequestKind};
 use super::times::SILENCE_THRESHOLD;
 use crate::error::{abandoned, after_service};
 use crate::sync::lock;
@@ -152,7 +152,7 @@ impl Exchange {
 /// Returns the header of the reply that begins with `data`. It is the first field of each of etcd's replies.
 fn header_of(data: &[u8]) -> Option<PbResponseHeader> {
     const FIRST_FIELD: u8 = 0x0a;
-    PbResponseHeader::decode_length_delimited(data.get(PREFIX..)?.strip_prefix(&[FIRST_FIELD])?).ok()
+    PbResponseHeader::decode_length_delimited(data.get(MESSAGE_PREFIX_BYTES..)?.strip_prefix(&[FIRST_FIELD])?).ok()
 }
 
 impl http_body::Body for Outgoing {
@@ -170,14 +170,14 @@ impl http_body::Body for Outgoing {
         {
             let Exchange { health, uri, kind, length, .. } = &*self.exchange;
             length.fetch_add(message.len(), Relaxed);
-            health.ask(*kind.get_or_init(|| RequestKind::of(uri.path(), message)));
+            health.on_request(*kind.get_or_init(|| RequestKind::of(uri.path(), message)));
         }
         Poll::Ready(frame)
     }
 }
 
 impl Incoming {
-    fn hear(&mut self, data: &[u8]) {
+    fn on_response(&mut self, data: &[u8]) {
         let kind = self.exchange.kind();
         if kind == RequestKind::Renewal && !self.has_begun {
             first_reply::note(data);
@@ -188,7 +188,7 @@ impl Incoming {
             self.exchange.health.read_header(&header);
         }
         self.has_begun = true;
-        self.exchange.health.hear(kind);
+        self.exchange.health.on_response(kind);
     }
 }
 
@@ -206,7 +206,7 @@ impl http_body::Body for Incoming {
         };
         if let Some(Ok(frame)) = &frame {
             if let Some(data) = frame.data_ref() {
-                self.hear(data);
+                self.on_response(data);
             } else if let Some(trailers) = frame.trailers_ref() {
                 self.exchange.judge(trailers);
             }

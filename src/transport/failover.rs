@@ -53,9 +53,9 @@ fn stay(old: &Link, status: Status, begun: Instant) -> Result<Link, Status> {
     }
     let is_alive = !old.health.is_over() && old.health.unanswered().has_answered_since(begun);
     if is_alive {
-        old.health.unanswered().excuse(Instant::now());
+        old.health.unanswered().back_off(Instant::now());
     }
-    complain(old);
+    warn_if_cut_off(old);
     if is_alive { Ok(old.clone()) } else { Err(after_service(status)) }
 }
 
@@ -74,8 +74,8 @@ pub(super) async fn is_dead(old: &Link, new: &Link) -> bool {
     is_worse && !old.health.is_over() && old.health.unanswered().received().wrapping_sub(before) < BUSY_BYTES
 }
 
-fn complain(link: &Link) {
-    let complaint = link.health.unanswered().complain(Instant::now());
+fn warn_if_cut_off(link: &Link) {
+    let complaint = link.health.unanswered().take_warning(Instant::now());
     if let Some(complaint) = complaint {
         warnings::no_way(&link.name(), &complaint);
     }

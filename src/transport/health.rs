@@ -69,7 +69,7 @@ impl LinkHealth {
         let mut prompt = self.prompt_write.subscribe();
         loop {
             // If nobody writes, a health check will.
-            self.ask(RequestKind::Write);
+            self.on_request(RequestKind::Write);
             if timeout(SILENCE_THRESHOLD, prompt.wait_for(|sent| *sent >= Some(now))).await.is_ok() {
                 break;
             }
@@ -80,18 +80,18 @@ impl LinkHealth {
     }
 
     /// Notes that a message leaves.
-    pub(super) fn ask(&self, kind: RequestKind) {
-        let begins_wait = self.unanswered().ask(kind, Instant::now());
+    pub(super) fn on_request(&self, kind: RequestKind) {
+        let begins_wait = self.unanswered().on_request(kind, Instant::now());
         if begins_wait {
             self.asked.notify_one();
         }
     }
 
     /// Notes an answer of etcd.
-    pub(super) fn hear(&self, kind: RequestKind) {
+    pub(super) fn on_response(&self, kind: RequestKind) {
         let mut unanswered = self.unanswered();
         let was_reported = unanswered.is_reported();
-        unanswered.hear(kind, Instant::now());
+        unanswered.on_response(kind, Instant::now());
         let is_back = was_reported && !unanswered.is_reported();
         drop(unanswered);
         self.answered.notify_waiters();
@@ -103,7 +103,7 @@ impl LinkHealth {
     /// Notes the error with which a request has ended.
     pub(super) fn judge(&self, kind: RequestKind, status: &Status) {
         match StatusClass::of(status) {
-            StatusClass::Serves => self.hear(kind),
+            StatusClass::Serves => self.on_response(kind),
             StatusClass::Unavailable | StatusClass::Refuses => self.refuse(kind, status),
             StatusClass::Foreign | StatusClass::Broken => {}
         }

@@ -70,7 +70,7 @@ impl Link {
                 StatusClass::Broken => return Err(unreachable(status)),
             },
         }
-        self.health.hear(kind);
+        self.health.on_response(kind);
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ use crate::error::unsent;
 use crate::sync::lock;
 
 /// How often a request goes to another member because nothing of it was sent.
-const RESENDS: u32 = 3;
+const MOST_RESENDS: u32 = 3;
 
 /// One link after the other. Clones share them.
 #[derive(Clone)]
@@ -219,7 +219,7 @@ impl Links {
                 }
                 Err(error) => error,
             };
-            let Some(unread) = exchange.take_unread().filter(|_| resends < RESENDS) else { return Err(error) };
+            let Some(unread) = exchange.take_unread().filter(|_| resends < MOST_RESENDS) else { return Err(error) };
             link.health.end();
             body = unread;
             resends += 1;

@@ -83,7 +83,7 @@ async fn until_outdone(old: &Link, links: &Links) {
 async fn keep_checking(link: &Link) {
     loop {
         sleep(CALL_TIMEOUT).await;
-        link.health.ask(RequestKind::Write);
+        link.health.on_request(RequestKind::Write);
     }
 }
 

@@ -6,7 +6,7 @@
 use prost::Message;
 
 /// gRPC puts five bytes before each message.
-pub(super) const PREFIX: usize = 5;
+pub(super) const MESSAGE_PREFIX_BYTES: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RequestKind {
@@ -74,7 +74,7 @@ impl RequestKind {
 
 /// etcd serves a transaction that consists of ranges as a read.
 fn only_reads(body: &[u8]) -> bool {
-    let Some(Ok(txn)) = body.get(PREFIX..).map(TxnOutline::decode) else { return false };
+    let Some(Ok(txn)) = body.get(MESSAGE_PREFIX_BYTES..).map(TxnOutline::decode) else { return false };
     txn.success.iter().chain(&txn.failure).all(|op| op.range.is_some())
 }
 
@@ -93,7 +93,7 @@ mod tests {
             (Txn::new().and_then([get(), TxnOp::put("key", "", None)]), RequestKind::Write),
             (Txn::new().and_then([get()]).or_else([TxnOp::delete("key", None)]), RequestKind::Write),
         ] {
-            let body = [&[0; PREFIX][..], &PbTxnRequest::from(txn).encode_to_vec()].concat();
+            let body = [&[0; MESSAGE_PREFIX_BYTES][..], &PbTxnRequest::from(txn).encode_to_vec()].concat();
             assert_eq!(RequestKind::of("/etcdserverpb.KV/Txn", &body), kind);
         }
     }

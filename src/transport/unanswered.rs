@@ -16,7 +16,7 @@ use super::request_kind::RequestKind;
 use super::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 
 /// With the default TTL, this leaves 3 s to find another member before jeopardy.
-const MOST_RENEWAL_PATIENCE: Duration = Duration::from_secs(2);
+const LONGEST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A slow answer counts half as much after this time.
 const SLOW_ANSWER_HALF_LIFE: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ struct AnswerWait {
 enum WaitStage {
     New,
     /// A search has found nobody who does better.
-    Excused,
+    BackedOff,
     /// The user was told.
     Reported,
 }
@@ -72,19 +72,19 @@ pub(super) struct Complaint {
 
 impl Unanswered {
     /// Notes a request. Returns whether it begins a wait.
-    pub(super) fn ask(&mut self, kind: RequestKind, now: Instant) -> bool {
+    pub(super) fn on_request(&mut self, kind: RequestKind, now: Instant) -> bool {
         self.silent_since.get_or_insert(now);
         if self.waits.contains_key(&kind) {
             return false;
         }
-        let due = now + self.patience(kind, now);
+        let due = now + self.timeout(kind, now);
         self.waits.insert(kind, AnswerWait { since: now, due, refusal: None, stage: WaitStage::New });
         true
     }
 
     /// Notes that the member cannot serve a request.
     pub(super) fn refuse(&mut self, kind: RequestKind, refusal: String, now: Instant) {
-        self.ask(kind, now);
+        self.on_request(kind, now);
         self.silent_since = None;
         let wait = self.waits.get_mut(&kind).expect("it was just asked for");
         wait.refusal = Some(refusal);
@@ -93,11 +93,11 @@ impl Unanswered {
         }
     }
 
-    pub(super) fn hear(&mut self, kind: RequestKind, now: Instant) {
+    pub(super) fn on_response(&mut self, kind: RequestKind, now: Instant) {
         self.answers.insert(kind, now);
         let Some(AnswerWait { since, due, refusal: None, .. }) = self.waits.remove(&kind) else { return };
         let (pace, most) = match kind {
-            RequestKind::Renewal => (&mut self.renewal_pace, MOST_RENEWAL_PATIENCE.min(2 * (due - since))),
+            RequestKind::Renewal => (&mut self.renewal_pace, LONGEST_RENEWAL_TIMEOUT.min(2 * (due - since))),
             _ => (&mut self.pace, CALL_TIMEOUT),
         };
         let earned = most.min(3 * (now - since));
@@ -112,17 +112,17 @@ impl Unanswered {
     }
 
     /// Notes that nobody else serves the overdue kinds, either.
-    pub(super) fn excuse(&mut self, now: Instant) {
-        let first_pause = self.least_patience(now);
+    pub(super) fn back_off(&mut self, now: Instant) {
+        let first_pause = self.least_timeout(now);
         for wait in self.waits.values_mut().filter(|wait| wait.due <= now) {
             let pause = if wait.stage == WaitStage::New { first_pause } else { now - wait.since };
             wait.due = now + pause.min(LONGEST_SEARCH_INTERVAL);
-            wait.stage = wait.stage.max(WaitStage::Excused);
+            wait.stage = wait.stage.max(WaitStage::BackedOff);
         }
     }
 
     /// Returns the kinds that have been failing for long, unless the user was told of one that still does.
-    pub(super) fn complain(&mut self, now: Instant) -> Option<Complaint> {
+    pub(super) fn take_warning(&mut self, now: Instant) -> Option<Complaint> {
         if self.is_reported() {
             return None;
         }
@@ -190,11 +190,11 @@ impl Unanswered {
     }
 
     /// Returns the least time that the member has for an answer of an overdue kind.
-    pub(super) fn least_patience(&self, now: Instant) -> Duration {
-        self.overdue(now).into_iter().map(|kind| self.patience(kind, now)).min().unwrap_or(SILENCE_THRESHOLD)
+    pub(super) fn least_timeout(&self, now: Instant) -> Duration {
+        self.overdue(now).into_iter().map(|kind| self.timeout(kind, now)).min().unwrap_or(SILENCE_THRESHOLD)
     }
 
-    fn patience(&self, kind: RequestKind, now: Instant) -> Duration {
+    fn timeout(&self, kind: RequestKind, now: Instant) -> Duration {
         let pace = if kind == RequestKind::Renewal { self.renewal_pace } else { self.pace };
         pace.map_or(Duration::ZERO, |pace| pace.left(now)).max(SILENCE_THRESHOLD)
     }
@@ -217,9 +217,9 @@ mod tests {
     fn an_answer_proves_only_its_own_kind() {
         let mut unanswered = Unanswered::default();
         let begun = Instant::now();
-        unanswered.ask(Write, begun);
-        unanswered.ask(Read, begun);
-        unanswered.hear(Read, begun + SILENCE_THRESHOLD / 2);
+        unanswered.on_request(Write, begun);
+        unanswered.on_request(Read, begun);
+        unanswered.on_response(Read, begun + SILENCE_THRESHOLD / 2);
         assert_eq!(unanswered.overdue(begun + SILENCE_THRESHOLD / 2), []);
         assert_eq!(unanswered.overdue(begun + SILENCE_THRESHOLD), [Write]);
     }
@@ -228,32 +228,32 @@ mod tests {
     fn other_kinds_go_on_once_the_member_has_served_a_read() {
         let mut unanswered = Unanswered::default();
         let begun = Instant::now();
-        unanswered.ask(Write, begun);
+        unanswered.on_request(Write, begun);
         let now = begun + SILENCE_THRESHOLD;
         assert!(!unanswered.admits(Read, now), "the member may be frozen");
-        unanswered.hear(Read, now);
+        unanswered.on_response(Read, now);
         assert!(unanswered.admits(Read, now) && !unanswered.admits(Write, now));
     }
 
     #[test]
     fn slow_answers_earn_patience_for_a_while_and_renewals_little() {
-        let patience = |answers: &[RequestKind], later, kind| {
+        let timeout = |answers: &[RequestKind], later, kind| {
             let mut unanswered = Unanswered::default();
             let mut now = Instant::now();
             for kind in answers {
-                unanswered.ask(*kind, now);
+                unanswered.on_request(*kind, now);
                 now += SECOND;
-                unanswered.hear(*kind, now);
+                unanswered.on_response(*kind, now);
             }
-            unanswered.ask(kind, now + later);
+            unanswered.on_request(kind, now + later);
             unanswered.due().unwrap() - now - later
         };
-        assert_eq!(patience(&[Read], Duration::ZERO, Write), 3 * SECOND);
-        assert_eq!(patience(&[Read], SLOW_ANSWER_HALF_LIFE, Write), 3 * SECOND / 2);
-        assert_eq!(patience(&[Read], 30 * SECOND, Write), SILENCE_THRESHOLD);
-        assert_eq!(patience(&[Read], Duration::ZERO, Renewal), SILENCE_THRESHOLD);
-        assert_eq!(patience(&[Renewal], Duration::ZERO, Renewal), SECOND);
-        assert_eq!(patience(&[Renewal; 9], Duration::ZERO, Renewal), MOST_RENEWAL_PATIENCE);
+        assert_eq!(timeout(&[Read], Duration::ZERO, Write), 3 * SECOND);
+        assert_eq!(timeout(&[Read], SLOW_ANSWER_HALF_LIFE, Write), 3 * SECOND / 2);
+        assert_eq!(timeout(&[Read], 30 * SECOND, Write), SILENCE_THRESHOLD);
+        assert_eq!(timeout(&[Read], Duration::ZERO, Renewal), SILENCE_THRESHOLD);
+        assert_eq!(timeout(&[Renewal], Duration::ZERO, Renewal), SECOND);
+        assert_eq!(timeout(&[Renewal; 9], Duration::ZERO, Renewal), LONGEST_RENEWAL_TIMEOUT);
     }
 
     #[test]
@@ -266,8 +266,8 @@ mod tests {
         let mut pauses = Vec::new();
         let mut complaints = Vec::new();
         for _ in 0..6 {
-            unanswered.excuse(now);
-            complaints.extend(unanswered.complain(now));
+            unanswered.back_off(now);
+            complaints.extend(unanswered.take_warning(now));
             unanswered.refuse(Write, "timed out".to_owned(), now);
             let due = unanswered.due().unwrap();
             pauses.push((due - now).as_millis());
@@ -275,7 +275,7 @@ mod tests {
         }
         assert_eq!(pauses, [500, 1_500, 3_000, 6_000, 10_000, 10_000]);
         assert_eq!(complaints, [Complaint { kinds: vec![Write], refusal: Some("timed out".to_owned()) }]);
-        unanswered.hear(Write, now);
+        unanswered.on_response(Write, now);
         assert!(!unanswered.is_reported());
     }
 }

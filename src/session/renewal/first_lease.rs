@@ -17,14 +17,14 @@ use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT};
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
-const OPENING: usize = 32;
+const MOST_OPENING_SESSIONS: usize = 32;
 
 /// A paused clock has its own permits: it would run ahead while its test waits for those that another test holds.
 fn permits() -> Arc<Semaphore> {
-    static OF_PROCESS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(OPENING)));
+    static OF_PROCESS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(MOST_OPENING_SESSIONS)));
     #[cfg(feature = "fake")]
     if crate::clock::paused().is_some() {
-        thread_local!(static OF_THREAD: Arc<Semaphore> = Arc::new(Semaphore::new(OPENING)));
+        thread_local!(static OF_THREAD: Arc<Semaphore> = Arc::new(Semaphore::new(MOST_OPENING_SESSIONS)));
         return OF_THREAD.with(Arc::clone);
     }
     OF_PROCESS.clone()
