@@ -92,8 +92,9 @@ impl Links {
         let meanwhile = async {
             let old = old.upgrade()?.link.clone();
             tokio::select! {
+                // Only the overdue kinds wait. Otherwise silent watches would stop fenced writes, too.
                 () = old.health.until_fit_for(kind) => {}
-                // If another member wins, the crate sends its request again.
+                // If another member wins, the crate sends its request again. A write of the user's would have an unknown outcome, so it waits for the search.
                 () = old.health.until_only_silent(), if origin == Origin::Crate => {}
             }
             Some(old)

@@ -14,7 +14,7 @@ use super::proof::{ClusterIdentity, LeaseProof, founders};
 use super::request_kind::RequestKind;
 use crate::sync::lock;
 
-/// For this long, a member that failed is asked after all others.
+/// For this long, a member that failed is asked after all others. It may serve reads, and still fail the next write.
 const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 #[derive(Default)]

@@ -4,7 +4,7 @@
 //!    waiting long for the one before. The link in use so far is asked first.
 //! 2. The first member wins that serves a read, and does clearly better than the member in use.
 //! 3. The search fails when each address has failed once. Until then it dials again where it has no connection, and where an
-//!    address may stand for several members.
+//!    address may stand for several members. The first dial may have been lost in the outage, or a balancer may have led it to the member that hangs.
 //! 4. What others have told takes part after the given endpoints: the addresses that the members advertise, and the
 //!    earlier addresses of a name that cannot be resolved. There, etcd has to [prove](super::proof) that it is the same.
 
@@ -94,14 +94,17 @@ impl<'a> Search<'a> {
     async fn run(mut self) -> Result<Link, Status> {
         let begun = Instant::now();
         let mut next_dial = begun + HEAD_START;
+        // If the member in use has failed, it may be the only given one. A head start would then only delay the failover.
         let mut others_at = Some(if self.dials.in_use().is_some() { begun } else { begun + GIVEN_HEAD_START });
         // Each redial makes it longer, so that about seven connections begin in the 5 s of a request, with one address or with
         // several. If one of three members behind a balancer hangs, all of them reach it once in 2,187 times.
         let mut redial_pause = RETRY_INTERVAL.max(self.dials.head_start() / 4);
         let mut next_redial = begun + redial_pause;
+
         while !self.is_at_the_end() {
             tokio::select! {
                 biased;
+                // The first member that serves wins. After a failure, the next one need not wait.
                 Some(outcome) = self.first_attempts.next() => match outcome {
                     Ok(link) => return Ok(link),
                     Err(status) => {
@@ -112,6 +115,8 @@ impl<'a> Search<'a> {
                 Some(outcome) = self.redials.next() => if outcome.is_ok() {
                     return outcome;
                 },
+
+                // Addresses become known. The first dial waits a moment for all names, so that clients spread over the members.
                 Some(resolved) = self.names.next() => {
                     self.add(resolved);
                     if self.names.is_empty() && self.dialled.is_empty() {
@@ -122,6 +127,8 @@ impl<'a> Search<'a> {
                     others_at = None;
                     self.add_advertised();
                 }
+
+                // Nobody has answered yet: dial one more address, or one again.
                 () = sleep_until(next_dial), if !self.candidates.is_empty() => {
                     self.dial_next();
                     next_dial = Instant::now() + self.dials.head_start();
@@ -136,6 +143,8 @@ impl<'a> Search<'a> {
                     next_redial = Instant::now() + redial_pause;
                 }
             }
+
+            // All given endpoints have failed before their head start is over.
             if self.is_at_the_end() && others_at.is_some() {
                 others_at = None;
                 self.add_advertised();

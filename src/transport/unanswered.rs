@@ -5,7 +5,7 @@
 //! 2. A slow answer earns the member three times as long for the next ones, so that a slow etcd causes few searches. But a member
 //!    that was slow may hang next, which the renewals have to notice. They earn their time apart, by doubling it, up to 2 s.
 //! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So the
-//!    pauses between searches double. The first one is short, because the search may have failed just as an election ended.
+//!    pauses between searches double, which spares an overloaded etcd. The first one is short, because the search may have failed just as an election ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

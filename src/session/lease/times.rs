@@ -22,7 +22,7 @@ pub(crate) fn jeopardy(sent: Moment, ttl: Duration) -> Moment {
 }
 
 /// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy begins, with
-/// time to connect again. If answers are late, more renewals are on their way.
+/// time to connect again. If answers are late, more renewals are on their way. Then answers that take half of the TTL cause no jeopardy.
 pub(crate) fn interval(ttl: Duration, answered: bool) -> Duration {
     ttl / if answered { 6 } else { 12 }
 }
@@ -44,7 +44,7 @@ pub(crate) fn pause(ttl: Duration) -> Duration {
     ttl / 40
 }
 
-/// Returns how long the first answer on a new stream may take. Answers that take half of the TTL are good enough.
+/// Returns how long the first answer on a new stream may take. Answers that take half of the TTL are good enough. The user's own client may have no timeout, and silent streams would then wait for ever.
 pub(crate) fn patience(ttl: Duration) -> Duration {
     ttl.mul_f64(0.55)
 }
