@@ -25,7 +25,7 @@
 //! | `session/renewal.rs` | those of the request for a lease |
 //! | `session/own_key/writer.rs`, `session/watch/list.rs` | retries of the writes of own keys, and of the lists for watches |
 //! | `lock/queue_handle.rs`, `election/priority.rs`, `once/slot.rs`, `numbers.rs` | retries of whole operations |
-//! | `transport.rs` | whether a request that was never sent goes to another member, without a token |
+//! | `transport/links.rs` | whether a request that was never sent goes to another member, without a token |
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -15,8 +15,9 @@ use super::patience::Patience;
 use super::requests::{Connected, SLOW_LOGIN_THRESHOLD};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, verdict};
+use crate::transport::discovery::address;
 use crate::transport::warnings::Opening;
-use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, address, invalid};
+use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, invalid};
 use etcd_client::{self, Client, ConnectOptions};
 
 /// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is dead.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::transport::address;
+use crate::transport::discovery::address;
 
 /// One address of etcd or several: a string, or an array, slice or `Vec` of strings, also in a `Box`, `Arc` or `Cow`.
 ///

@@ -12,14 +12,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
 use tower::BoxError;
 
-use super::caller::Origin;
-use super::exchange::Exchange;
-use super::failover;
-use super::link::Link;
-use super::login::TOKEN;
-use super::request_kind::RequestKind;
-use super::route::Route;
-use super::status_class::most_telling;
+use super::connection::caller::Origin;
+use super::connection::exchange::Exchange;
+use super::connection::link::Link;
+use super::connection::request_kind::RequestKind;
+use super::connection::status_class::most_telling;
+use super::discovery::route::Route;
+use super::failover::decision;
+use super::login::disabled::TOKEN;
 use super::times::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::error::unsent;
 use crate::sync::lock;
@@ -174,7 +174,7 @@ impl Links {
             while let Some(links) = links.upgrade().filter(|_| !old.health.is_over()) {
                 let new = Self(links).link_for(RequestKind::Read, Origin::User).await;
                 if let Ok(new) = new
-                    && failover::is_dead(&old, &new).await
+                    && decision::is_dead(&old, &new).await
                 {
                     old.health.is_dead.send_replace(true);
                     return;

@@ -12,12 +12,12 @@ use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::last_good::{Earlier, Outcome};
-use super::link::Link;
-use super::members::KnownMembers;
-use super::names::{Lookup, Names};
-use super::proof::ClusterIdentity;
-use super::route::Route;
+use super::connection::link::Link;
+use super::discovery::last_good::{Earlier, Outcome};
+use super::discovery::members::KnownMembers;
+use super::discovery::names::{Lookup, Names};
+use super::discovery::proof::ClusterIdentity;
+use super::discovery::route::Route;
 use super::{LeaseProof, Options, Transport};
 use crate::client::connect::{Purpose, log_in};
 use crate::client::patience::Patience;
@@ -232,7 +232,7 @@ async fn the_key_of_a_lease_that_has_ended_is_a_proof_until_it_is_compacted() {
 #[tokio::test]
 async fn only_what_no_other_store_has_is_a_proof() {
     let etcd = Etcd::start().await.unwrap();
-    let (transport, mut client) = connect(&[&etcd.endpoints()[0]], super::names::system()).await;
+    let (transport, mut client) = connect(&[&etcd.endpoints()[0]], super::discovery::names::system()).await;
     let living = client.lease_grant(120, None).await.unwrap().id();
     let header = client.put("key", "", None).await.unwrap().take_header().unwrap();
     let (cluster, member, now) = (header.cluster_id(), header.member_id(), header.revision());
@@ -256,7 +256,7 @@ async fn only_what_no_other_store_has_is_a_proof() {
 #[tokio::test]
 async fn a_founder_never_counts_as_joined() {
     let etcd = Etcd::start().await.unwrap();
-    let (transport, mut client) = connect(&[&etcd.endpoints()[0]], super::names::system()).await;
+    let (transport, mut client) = connect(&[&etcd.endpoints()[0]], super::discovery::names::system()).await;
     let founded = client.member_list().await.unwrap();
     let mut replaced = founded.clone();
     replaced.0.members[0].id = 1;

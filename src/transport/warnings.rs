@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::unanswered::Complaint;
+use super::failover::unanswered::Complaint;
 use crate::error::Error;
 use crate::sync::lock;
 

@@ -9,7 +9,7 @@ use tonic::body::Body;
 use super::network::FakeLine;
 use super::{FakeEtcd, service};
 use crate::session::Session;
-use crate::transport::pipes::{DIALLER, Dialler};
+use crate::transport::connection::pipes::{DIALLER, Dialler};
 
 impl FakeEtcd {
     /// Lets `dial` make all connections of the process.

@@ -19,7 +19,7 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const OUTCOME_RETENTION: Duration = Duration::from_secs(10);
 
 /// Runs one attempt at a time, since each one that hangs takes a thread, and keeps the last success.
-pub(super) struct LastGood<T, E> {
+pub(crate) struct LastGood<T, E> {
     state: Mutex<State<T, E>>,
 }
 
@@ -34,7 +34,7 @@ type Attempt<T, E> = Shared<BoxFuture<'static, (Result<T, Arc<E>>, Instant)>>;
 
 /// An outcome of now, or the last success if there is none now.
 #[derive(Debug)]
-pub(super) enum Outcome<T, E = io::Error> {
+pub(crate) enum Outcome<T, E = io::Error> {
     New(T),
     /// With the reason why there is none now.
     Earlier(T, Arc<E>),
@@ -42,7 +42,7 @@ pub(super) enum Outcome<T, E = io::Error> {
 
 /// What the last success is worth to a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Earlier {
+pub(crate) enum Earlier {
     Usable,
     Useless,
 }
@@ -58,13 +58,13 @@ where
     T: Clone + Send + Sync + 'static,
     E: From<io::Error> + Send + Sync + 'static,
 {
-    pub(super) fn last(&self) -> Option<T> {
+    pub(crate) fn last(&self) -> Option<T> {
         self.state().last.clone()
     }
 
     /// Waits for the outcome of the present attempt, or of a new one. Returns an error only if there is no success to use.
     /// `what` says what takes too long.
-    pub(super) async fn get<F>(
+    pub(crate) async fn get<F>(
         &self,
         what: &str,
         earlier: Earlier,
@@ -87,7 +87,7 @@ where
     }
 
     /// Waits for as long as it takes, and leaves the outcome to the next [`get`](Self::get). Returns whether it is a success.
-    pub(super) async fn prepare<F>(&self, begin: impl FnOnce() -> F) -> bool
+    pub(crate) async fn prepare<F>(&self, begin: impl FnOnce() -> F) -> bool
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
@@ -128,4 +128,4 @@ where
 /// What has not ended within its time limit, and that limit.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} takes longer than {1:?}")]
-pub(crate) struct TooLong(pub(super) String, pub(super) Duration);
+pub(crate) struct TooLong(pub(crate) String, pub(crate) Duration);

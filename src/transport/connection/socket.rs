@@ -16,13 +16,13 @@ use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::time::{sleep, timeout};
 use tower::{BoxError, ServiceExt as _, service_fn};
 
-use super::health::LinkHealth;
 use super::pings::{PingTimer, PingTimes};
-use super::times::RETRY_INTERVAL;
+use crate::transport::failover::health::LinkHealth;
+use crate::transport::times::RETRY_INTERVAL;
 
 /// Connects to `at`. If packets are lost, the system tries again only after 1 s, and then after 2 s more. So a second socket does
 /// that more often.
-pub(super) async fn connect(
+pub(crate) async fn connect(
     at: SocketAddr,
     keepalive: Option<Duration>,
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin, BoxError> {
@@ -54,7 +54,7 @@ pub(super) async fn connect(
 
 /// Keeps what is written until the flush, and before that lets the other tasks of the runtime run once: they add their
 /// requests. gRPC writes a request in three parts, each of which would be a packet of its own.
-pub(super) struct BatchedSocket<Io> {
+pub(crate) struct BatchedSocket<Io> {
     io: BufWriter<Io>,
     flush: Flush,
     pings: Option<PingTimer>,
@@ -69,7 +69,7 @@ enum Flush {
 }
 
 impl<Io: AsyncWrite> BatchedSocket<Io> {
-    pub(super) fn new(io: Io, pings: Option<PingTimes>, health: Arc<LinkHealth>) -> Self {
+    pub(crate) fn new(io: Io, pings: Option<PingTimes>, health: Arc<LinkHealth>) -> Self {
         Self { io: BufWriter::new(io), flush: Flush::Waits, pings: pings.map(PingTimer::new), health }
     }
 }

@@ -10,18 +10,18 @@ use tonic::transport::Endpoint;
 use tower::BoxError;
 
 use super::pings::PingTimes;
-use super::times::LOGIN_TIMEOUT;
+use crate::transport::times::LOGIN_TIMEOUT;
 
 /// A limit that is `None` here stays with tonic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LinkLimits {
+pub(crate) struct LinkLimits {
     request: Option<Duration>,
-    pub(super) pings: Option<PingTimes>,
+    pub(crate) pings: Option<PingTimes>,
 }
 
 impl LinkLimits {
     /// etcd-client shows the options only in the text of `Debug`. The password comes first there, and may contain anything.
-    pub(super) fn of(options: &ConnectOptions) -> Self {
+    pub(crate) fn of(options: &ConnectOptions) -> Self {
         let text = format!("{options:?}");
         if text.starts_with("ConnectOptions { user: None") {
             return Self::default();
@@ -34,7 +34,7 @@ impl LinkLimits {
     }
 
     /// Takes these limits away from tonic.
-    pub(super) fn lift(self, mut endpoint: Endpoint) -> Endpoint {
+    pub(crate) fn lift(self, mut endpoint: Endpoint) -> Endpoint {
         if self.request.is_some() {
             endpoint = endpoint.timeout(Duration::MAX);
         }
@@ -45,7 +45,7 @@ impl LinkLimits {
     }
 
     /// Awaits `request`, and fails as tonic does if its limit passes.
-    pub(super) async fn apply<T, E: Into<BoxError>>(
+    pub(crate) async fn apply<T, E: Into<BoxError>>(
         self,
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T, BoxError> {

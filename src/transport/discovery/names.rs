@@ -21,24 +21,24 @@ use crate::sync::lock;
 pub(crate) type Lookup = Arc<dyn Fn(String, u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync>;
 
 /// Asks the system, which may ask a name server.
-pub(super) fn system() -> Lookup {
+pub(crate) fn system() -> Lookup {
     Arc::new(|host, port| async move { Ok(lookup_host((host, port)).await?.collect()) }.boxed())
 }
 
 type Addresses = Arc<LastGood<Vec<SocketAddr>, io::Error>>;
 
-pub(super) struct Names {
+pub(crate) struct Names {
     lookup: Lookup,
     known: Mutex<HashMap<(String, u16), Addresses>>,
 }
 
 impl Names {
-    pub(super) fn new(lookup: Lookup) -> Self {
+    pub(crate) fn new(lookup: Lookup) -> Self {
         Self { lookup, known: Mutex::default() }
     }
 
     /// Looks up the host of an endpoint. If that fails or takes long, returns its earlier addresses.
-    pub(super) async fn resolve(
+    pub(crate) async fn resolve(
         &self,
         endpoint: &Uri,
         earlier: Earlier,
@@ -50,7 +50,7 @@ impl Names {
 
     /// Waits until one of the endpoints has an address, or none has. The next search finds the outcome. Fails if that takes
     /// longer than `limit`.
-    pub(super) async fn prepare(&self, endpoints: &[Endpoint], limit: Duration) -> Result<(), String> {
+    pub(crate) async fn prepare(&self, endpoints: &[Endpoint], limit: Duration) -> Result<(), String> {
         let hosts: Vec<_> = endpoints.iter().map(|endpoint| host_and_port(endpoint.uri())).collect();
         let look_up =
             async |(host, port): (String, u16)| self.addresses(&host, port).prepare(|| (self.lookup)(host, port)).await;
@@ -63,7 +63,7 @@ impl Names {
     }
 
     /// Returns whether `url` stands for the address `at`, or did when it could last be resolved.
-    pub(super) async fn leads_to(&self, url: &str, at: SocketAddr) -> bool {
+    pub(crate) async fn leads_to(&self, url: &str, at: SocketAddr) -> bool {
         let Ok(url) = url.parse() else { return false };
         matches!(self.resolve(&url, Earlier::Usable).await, Ok(Outcome::New(found) | Outcome::Earlier(found, _)) if found.contains(&at))
     }

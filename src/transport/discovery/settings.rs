@@ -15,11 +15,11 @@ use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 
 use super::last_good::{Earlier, LastGood, Outcome};
-#[cfg(feature = "_simulation")]
-use super::pipes::spawn_blocking;
-use super::warnings::LoggedCauses;
 use crate::error::{self, explain, explain_tls_options};
 use crate::printable::printable;
+#[cfg(feature = "_simulation")]
+use crate::transport::connection::pipes::spawn_blocking;
+use crate::transport::warnings::LoggedCauses;
 
 /// Where the connect options come from.
 #[derive(Clone)]
@@ -31,12 +31,12 @@ pub(crate) enum Options {
 }
 
 /// The options, and what etcd-client made of them and the endpoints.
-pub(super) struct Valid {
-    pub(super) options: ConnectOptions,
+pub(crate) struct Valid {
+    pub(crate) options: ConnectOptions,
     endpoints: Vec<Endpoint>,
 }
 
-pub(super) struct Settings {
+pub(crate) struct Settings {
     /// Those that were given at first.
     endpoints: Arc<[String]>,
     options: Options,
@@ -45,12 +45,12 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn new(endpoints: Arc<[String]>, options: Options) -> Self {
+    pub(crate) fn new(endpoints: Arc<[String]>, options: Options) -> Self {
         Self { endpoints, options, valid: LastGood::default(), failures: LoggedCauses::default() }
     }
 
     /// Returns how to connect to each of the `given` endpoints.
-    pub(super) fn endpoints(&self, given: &Arc<[String]>, valid: &Valid) -> Vec<Endpoint> {
+    pub(crate) fn endpoints(&self, given: &Arc<[String]>, valid: &Valid) -> Vec<Endpoint> {
         if Arc::ptr_eq(given, &self.endpoints) {
             return valid.endpoints.clone();
         }
@@ -58,13 +58,13 @@ impl Settings {
     }
 
     /// Returns the last settings that were valid.
-    pub(super) fn last(&self) -> Option<Arc<Valid>> {
+    pub(crate) fn last(&self) -> Option<Arc<Valid>> {
         self.valid.last()
     }
 
     /// Returns the settings of now. If these are not valid, for example because a certificate was replaced and its key
     /// was not yet, returns the last ones that were.
-    pub(super) async fn read(&self) -> Result<Arc<Valid>, Arc<Error>> {
+    pub(crate) async fn read(&self) -> Result<Arc<Valid>, Arc<Error>> {
         if let (Options::Fixed(_), Some(valid)) = (&self.options, self.valid.last()) {
             return Ok(valid);
         }
@@ -106,9 +106,9 @@ fn is_shutdown(error: &Error) -> bool {
 }
 
 /// Gives etcd-client a channel of ours, and takes its changes of the endpoints.
-pub(super) struct OwnChannel {
-    pub(super) channel: Channel,
-    pub(super) sender: mpsc::Sender<Change<Uri, Endpoint>>,
+pub(crate) struct OwnChannel {
+    pub(crate) channel: Channel,
+    pub(crate) sender: mpsc::Sender<Change<Uri, Endpoint>>,
 }
 
 impl BalancedChannelBuilder for OwnChannel {
@@ -120,7 +120,7 @@ impl BalancedChannelBuilder for OwnChannel {
 }
 
 /// Builds endpoints one by one, and leaves out those that do not fit the options.
-pub(super) fn build_each(endpoints: &[String], options: &ConnectOptions) -> Vec<Endpoint> {
+pub(crate) fn build_each(endpoints: &[String], options: &ConnectOptions) -> Vec<Endpoint> {
     endpoints.chunks(1).flat_map(|endpoint| build(endpoint, options).unwrap_or_default()).collect()
 }
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::request_kind::RequestKind;
-use super::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
+use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 
 /// With the default TTL, this leaves 3 s to find another member before jeopardy.
 const LONGEST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +25,7 @@ const SLOW_ANSWER_HALF_LIFE: Duration = Duration::from_secs(5);
 const LONGEST_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub(super) struct Unanswered {
+pub(crate) struct Unanswered {
     waits: BTreeMap<RequestKind, AnswerWait>,
     /// When the last answer to each kind came.
     answers: BTreeMap<RequestKind, Instant>,
@@ -65,14 +65,14 @@ struct Pace {
 
 /// What has been failing for long.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Complaint {
-    pub(super) kinds: Vec<RequestKind>,
-    pub(super) refusal: Option<String>,
+pub(crate) struct Complaint {
+    pub(crate) kinds: Vec<RequestKind>,
+    pub(crate) refusal: Option<String>,
 }
 
 impl Unanswered {
     /// Notes a request. Returns whether it begins a wait.
-    pub(super) fn on_request(&mut self, kind: RequestKind, now: Instant) -> bool {
+    pub(crate) fn on_request(&mut self, kind: RequestKind, now: Instant) -> bool {
         self.silent_since.get_or_insert(now);
         if self.waits.contains_key(&kind) {
             return false;
@@ -83,7 +83,7 @@ impl Unanswered {
     }
 
     /// Notes that the member cannot serve a request.
-    pub(super) fn refuse(&mut self, kind: RequestKind, refusal: String, now: Instant) {
+    pub(crate) fn refuse(&mut self, kind: RequestKind, refusal: String, now: Instant) {
         self.on_request(kind, now);
         self.silent_since = None;
         let wait = self.waits.get_mut(&kind).expect("it was just asked for");
@@ -93,7 +93,7 @@ impl Unanswered {
         }
     }
 
-    pub(super) fn on_response(&mut self, kind: RequestKind, now: Instant) {
+    pub(crate) fn on_response(&mut self, kind: RequestKind, now: Instant) {
         self.answers.insert(kind, now);
         let Some(AnswerWait { since, due, refusal: None, .. }) = self.waits.remove(&kind) else { return };
         let (pace, most) = match kind {
@@ -107,12 +107,12 @@ impl Unanswered {
     }
 
     /// Takes back what the wait for a lost write has earned: the member was not slow.
-    pub(super) fn forget_pace(&mut self) {
+    pub(crate) fn forget_pace(&mut self) {
         self.pace = None;
     }
 
     /// Notes that nobody else serves the overdue kinds, either.
-    pub(super) fn back_off(&mut self, now: Instant) {
+    pub(crate) fn back_off(&mut self, now: Instant) {
         let first_pause = self.least_timeout(now);
         for wait in self.waits.values_mut().filter(|wait| wait.due <= now) {
             let pause = if wait.stage == WaitStage::New { first_pause } else { now - wait.since };
@@ -122,7 +122,7 @@ impl Unanswered {
     }
 
     /// Returns the kinds that have been failing for long, unless the user was told of one that still does.
-    pub(super) fn take_warning(&mut self, now: Instant) -> Option<Complaint> {
+    pub(crate) fn take_warning(&mut self, now: Instant) -> Option<Complaint> {
         if self.is_reported() {
             return None;
         }
@@ -135,33 +135,33 @@ impl Unanswered {
         (!complaint.kinds.is_empty()).then_some(complaint)
     }
 
-    pub(super) fn is_reported(&self) -> bool {
+    pub(crate) fn is_reported(&self) -> bool {
         self.waits.values().any(|wait| wait.stage == WaitStage::Reported)
     }
 
-    pub(super) fn overdue(&self, now: Instant) -> Vec<RequestKind> {
+    pub(crate) fn overdue(&self, now: Instant) -> Vec<RequestKind> {
         self.waits.iter().filter(|(_, wait)| wait.due <= now).map(|(kind, _)| *kind).collect()
     }
 
     /// Returns whether a request of `kind` may go to the member: nothing is overdue, or only other kinds are and the member has
     /// served a read since.
-    pub(super) fn admits(&self, kind: RequestKind, now: Instant) -> bool {
+    pub(crate) fn admits(&self, kind: RequestKind, now: Instant) -> bool {
         let read = self.answers.get(&RequestKind::Read).copied();
         let is_apart = |other: RequestKind, due| other != kind && other != RequestKind::Read && Some(due) <= read;
         self.waits.iter().all(|(other, wait)| now < wait.due || is_apart(*other, wait.due))
     }
 
-    pub(super) fn has_answered_since(&self, since: Instant) -> bool {
+    pub(crate) fn has_answered_since(&self, since: Instant) -> bool {
         self.answers.values().any(|came| *came >= since)
     }
 
     /// Returns when the first kind is overdue, unless an answer comes.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(crate) fn due(&self) -> Option<Instant> {
         self.waits.values().map(|wait| wait.due).min()
     }
 
     /// Returns the overdue kinds, and reads unless the member has served one `since` then.
-    pub(super) fn doubted(&self, since: Instant, now: Instant) -> Vec<RequestKind> {
+    pub(crate) fn doubted(&self, since: Instant, now: Instant) -> Vec<RequestKind> {
         let mut kinds = self.overdue(now);
         if !kinds.contains(&RequestKind::Read) && self.answers.get(&RequestKind::Read) < Some(&since) {
             kinds.push(RequestKind::Read);
@@ -170,27 +170,27 @@ impl Unanswered {
     }
 
     /// Returns whether the member has refused nothing that is overdue: it may only be slow.
-    pub(super) fn is_only_silent(&self, now: Instant) -> bool {
+    pub(crate) fn is_only_silent(&self, now: Instant) -> bool {
         self.waits.values().all(|wait| now < wait.due || wait.refusal.is_none())
     }
 
     /// Notes that bytes have come. A member that is slow still acknowledges each request in HTTP/2.
-    pub(super) fn receive(&mut self, bytes: usize) {
+    pub(crate) fn receive(&mut self, bytes: usize) {
         self.received = self.received.wrapping_add(bytes);
         self.silent_since = None;
     }
 
-    pub(super) fn received(&self) -> usize {
+    pub(crate) fn received(&self) -> usize {
         self.received
     }
 
     /// Returns for how long no byte has come after a request.
-    pub(super) fn silence(&self, now: Instant) -> Duration {
+    pub(crate) fn silence(&self, now: Instant) -> Duration {
         now - self.silent_since.unwrap_or(now)
     }
 
     /// Returns the least time that the member has for an answer of an overdue kind.
-    pub(super) fn least_timeout(&self, now: Instant) -> Duration {
+    pub(crate) fn least_timeout(&self, now: Instant) -> Duration {
         self.overdue(now).into_iter().map(|kind| self.timeout(kind, now)).min().unwrap_or(SILENCE_THRESHOLD)
     }
 

@@ -12,24 +12,24 @@ use etcd_client::Txn;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::caller::Origin;
-use super::link::Link;
-use super::links::Links;
-use super::request_kind::RequestKind;
-use super::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
+use crate::transport::connection::caller::Origin;
+use crate::transport::connection::link::Link;
+use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::links::Links;
+use crate::transport::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 
 /// Twice round three members.
 const SPREAD_SAMPLES: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LoginAttempt {
+pub(crate) enum LoginAttempt {
     First,
     Copy,
 }
 
 impl LoginAttempt {
     /// Completes when there is a reason. `link` has just taken the attempt.
-    pub(super) async fn until_doubted(self, link: Link, links: &Links) {
+    pub(crate) async fn until_doubted(self, link: Link, links: &Links) {
         tokio::select! {
             () = until_outdone(&link, links) => {}
             true = self.is_lost_beyond(&link) => {}

@@ -9,34 +9,34 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::health::LinkHealth;
+use crate::transport::failover::health::LinkHealth;
 
 /// While a request is open, hyper pings after a silence of `interval`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PingTimes {
-    pub(super) interval: Duration,
-    pub(super) timeout: Duration,
+pub(crate) struct PingTimes {
+    pub(crate) interval: Duration,
+    pub(crate) timeout: Duration,
 }
 
-pub(super) struct PingTimer {
+pub(crate) struct PingTimer {
     times: PingTimes,
     timer: Pin<Box<Sleep>>,
     has_pinged: bool,
 }
 
 impl PingTimer {
-    pub(super) fn new(times: PingTimes) -> Self {
+    pub(crate) fn new(times: PingTimes) -> Self {
         Self { times, timer: Box::pin(sleep(times.interval)), has_pinged: false }
     }
 
     /// Any bytes count as an answer.
-    pub(super) fn on_bytes(&mut self) {
+    pub(crate) fn on_bytes(&mut self) {
         self.has_pinged = false;
         self.timer.as_mut().reset(Instant::now() + self.times.interval);
     }
 
     /// The timeout counts from the ping, which is late if the process was paused.
-    pub(super) fn poll_timeout(&mut self, health: &LinkHealth, cx: &mut Context<'_>) -> Poll<io::Error> {
+    pub(crate) fn poll_timeout(&mut self, health: &LinkHealth, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
             if self.has_pinged && health.open_logins.is_empty() {

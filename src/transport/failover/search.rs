@@ -6,7 +6,7 @@
 //! 3. The search fails when each address has failed once. Until then it dials again where it has no connection, and where an
 //!    address may stand for several members. The first dial may have been lost in the outage, or a balancer may have led it to the member that hangs.
 //! 4. What others have told takes part after the given endpoints: the addresses that the members advertise, and the
-//!    earlier addresses of a name that cannot be resolved. There, etcd has to [prove](super::proof) that it is the same.
+//!    earlier addresses of a name that cannot be resolved. There, etcd has to [prove](crate::transport::discovery::proof) that it is the same.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -21,15 +21,15 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::dial::{Dial, Dials};
-use super::last_good::{Earlier, Outcome};
-use super::link::{Link, blame_port, unreachable};
-use super::members::MemberList;
-use super::proof::ClusterIdentity;
-use super::route::Route;
-use super::settings::build_each;
-use super::status_class::StatusClass;
-use super::times::{HEAD_START, RETRY_INTERVAL};
 use crate::error::shows_wrong_setting;
+use crate::transport::connection::link::{Link, blame_port, unreachable};
+use crate::transport::connection::status_class::StatusClass;
+use crate::transport::discovery::last_good::{Earlier, Outcome};
+use crate::transport::discovery::members::MemberList;
+use crate::transport::discovery::proof::ClusterIdentity;
+use crate::transport::discovery::route::Route;
+use crate::transport::discovery::settings::build_each;
+use crate::transport::times::{HEAD_START, RETRY_INTERVAL};
 
 /// How long the given endpoints are asked alone, unless a member is in use and has failed.
 const GIVEN_HEAD_START: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ struct Search<'a> {
 }
 
 /// Searches among the `given` endpoints. `old` is the link in use so far.
-pub(super) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Link>) -> Result<Link, Status> {
+pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Link>) -> Result<Link, Status> {
     let dials = &Dials::new(route, old);
     let recovery = dials.in_use().map(|old| dials.recover(old).shared());
     // One late answer is no reason to read settings and names again.

@@ -11,20 +11,20 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use super::limits::LinkLimits;
-use super::link::Link;
-use super::proof::ClusterIdentity;
-use super::request_kind::RequestKind;
-use super::route::Route;
-use super::status_class::StatusClass;
-use super::times::{HEAD_START, RETRY_INTERVAL};
+use crate::transport::connection::limits::LinkLimits;
+use crate::transport::connection::link::Link;
+use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::connection::status_class::StatusClass;
+use crate::transport::discovery::proof::ClusterIdentity;
+use crate::transport::discovery::route::Route;
+use crate::transport::times::{HEAD_START, RETRY_INTERVAL};
 
 /// How long an election may take until the members that have no leader count as failed. If the checks failed at once, each new search would dial all members again.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the dials of one search share.
-pub(super) struct Dials<'a> {
-    pub(super) route: &'a Route,
+pub(crate) struct Dials<'a> {
+    pub(crate) route: &'a Route,
     /// The link in use so far.
     old: Option<&'a Link>,
     begun: Instant,
@@ -32,25 +32,25 @@ pub(super) struct Dials<'a> {
     turn: Mutex<()>,
 }
 
-pub(super) struct Dial {
-    pub(super) at: SocketAddr,
-    pub(super) endpoint: Endpoint,
+pub(crate) struct Dial {
+    pub(crate) at: SocketAddr,
+    pub(crate) endpoint: Endpoint,
     /// For an address that the caller has not given.
-    pub(super) identity: Option<ClusterIdentity>,
+    pub(crate) identity: Option<ClusterIdentity>,
 }
 
 impl<'a> Dials<'a> {
-    pub(super) fn new(route: &'a Route, old: Option<&'a Link>) -> Self {
+    pub(crate) fn new(route: &'a Route, old: Option<&'a Link>) -> Self {
         Self { route, old, begun: Instant::now(), turn: Mutex::new(()) }
     }
 
     /// Returns the link in use, unless its connection has ended.
-    pub(super) fn in_use(&self) -> Option<&'a Link> {
+    pub(crate) fn in_use(&self) -> Option<&'a Link> {
         self.old.filter(|old| !old.health.is_over())
     }
 
     /// Returns the link in use when its member has served the overdue kinds.
-    pub(super) async fn recover(&self, old: &Link) -> Result<Link, Status> {
+    pub(crate) async fn recover(&self, old: &Link) -> Result<Link, Status> {
         // The read comes first, because it waits for an election. A write or a renewal would be lost with the last leader.
         self.check(old, &[RequestKind::Read]).await?;
         let overdue = old.health.unanswered().overdue(Instant::now());
@@ -59,7 +59,7 @@ impl<'a> Dials<'a> {
     }
 
     /// Returns a link whose member serves: a new one, or the one in use if that is no worse.
-    pub(super) async fn run(&self, dial: &Dial, options: &ConnectOptions) -> Result<Link, Status> {
+    pub(crate) async fn run(&self, dial: &Dial, options: &ConnectOptions) -> Result<Link, Status> {
         let link = Link::connect(dial.at, &dial.endpoint, LinkLimits::of(options), &self.route.spread).await?;
         // So the link learns how slow its member is.
         link.health.on_request(RequestKind::Read);
@@ -84,17 +84,17 @@ impl<'a> Dials<'a> {
 
     /// Returns how long a member is asked before the next one is. If it is silent like the one in use, all of etcd may be slow or
     /// elect a leader, and all clients search at once. So a search waits a second or more before it adds a connection to that load.
-    pub(super) fn head_start(&self) -> Duration {
+    pub(crate) fn head_start(&self) -> Duration {
         self.in_use().map_or(HEAD_START, |old| 2 * old.health.unanswered().least_timeout(Instant::now()))
     }
 
     /// Returns whether one address may stand for several members.
-    pub(super) fn may_be_balanced(&self) -> bool {
+    pub(crate) fn may_be_balanced(&self) -> bool {
         !self.route.members.is_direct()
     }
 
     /// Returns whether the link in use reaches the member at `at`. A second connection there would only add to its load.
-    pub(super) fn is_connected_to(&self, at: SocketAddr) -> bool {
+    pub(crate) fn is_connected_to(&self, at: SocketAddr) -> bool {
         let limit = self.head_start();
         let is_heard = |old: &Link| old.health.unanswered().silence(Instant::now()) < limit;
         !self.may_be_balanced() && self.in_use().is_some_and(|old| old.at == at && is_heard(old))
@@ -102,7 +102,7 @@ impl<'a> Dials<'a> {
 
     /// Takes the next address from `dialled` at which one more connection may help, and puts it at the back. Each dial that
     /// is under way has a reference to its address.
-    pub(super) fn next_redial(&self, dialled: &mut VecDeque<Arc<Dial>>) -> Option<Arc<Dial>> {
+    pub(crate) fn next_redial(&self, dialled: &mut VecDeque<Arc<Dial>>) -> Option<Arc<Dial>> {
         let is_unused = |dial: &Arc<Dial>| Arc::strong_count(dial) == 1 && !self.is_connected_to(dial.at);
         // Until a member has told, only a single address is taken for a balancer.
         let is_balanced = self.may_be_balanced() && (dialled.len() == 1 || self.route.members.member_list().is_some());

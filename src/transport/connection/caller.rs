@@ -21,7 +21,7 @@ pub(crate) struct Caller {
 
 /// Whether a proxy may give each request of one connection to another member.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Spread(Arc<AtomicBool>);
+pub(crate) struct Spread(Arc<AtomicBool>);
 
 impl Caller {
     /// Lets the transport end `request` early if it is probably lost.
@@ -36,24 +36,24 @@ impl Caller {
 }
 
 impl Spread {
-    pub(super) fn note(&self) {
+    pub(crate) fn note(&self) {
         self.0.store(true, Relaxed);
     }
 
-    pub(super) fn is_seen(&self) -> bool {
+    pub(crate) fn is_seen(&self) -> bool {
         self.0.load(Relaxed)
     }
 }
 
 /// Whose request it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     Crate,
     User,
 }
 
 /// Returns whose request the present task makes, and lets a [`Caller`] follow `spread`.
-pub(super) fn identify(spread: &Spread) -> Origin {
+pub(crate) fn identify(spread: &Spread) -> Origin {
     let Ok(caller) = CALLER.try_with(Caller::clone) else { return Origin::User };
     caller.spread.get_or_init(|| spread.clone());
     Origin::Crate

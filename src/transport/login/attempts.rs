@@ -1,4 +1,4 @@
-//! Sends one login, and a copy when there is [a reason](super::login_doubt) to think it lost. The first answer of etcd counts.
+//! Sends one login, and a copy when there is [a reason](super::doubt) to think it lost. The first answer of etcd counts.
 
 use std::future::{pending, ready};
 
@@ -10,27 +10,27 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, body::Body};
 
-use super::caller::Origin;
-use super::links::Links;
-use super::login_doubt::LoginAttempt;
-use super::times::{LOGIN_TIMEOUT, RETRY_INTERVAL};
+use super::doubt::LoginAttempt;
 use crate::error::{Verdict, verdict};
+use crate::transport::connection::caller::Origin;
+use crate::transport::links::Links;
+use crate::transport::times::{LOGIN_TIMEOUT, RETRY_INTERVAL};
 
 /// A whole response, so that several callers can have it.
 #[derive(Clone)]
-pub(super) struct LoginReply {
+pub(crate) struct LoginReply {
     response: Response<Bytes>,
     trailers: Option<HeaderMap>,
 }
 
 impl LoginReply {
     /// Returns whether etcd refuses for good, as it does with a wrong password.
-    pub(super) fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         self.failure().is_some_and(|status| verdict(&status.into()) == Verdict::Never)
     }
 
     /// Returns whether this is a token or a refusal: another attempt would get the same.
-    pub(super) fn is_final(&self) -> bool {
+    pub(crate) fn is_final(&self) -> bool {
         self.failure().is_none() || self.is_refusal()
     }
 
@@ -39,13 +39,13 @@ impl LoginReply {
         Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
     }
 
-    pub(super) fn into_response(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         self.response.map(|message| Body::new(Full::new(message).with_trailers(ready(self.trailers.map(Ok)))))
     }
 }
 
 /// Returns the first final reply, or the last failure once all attempts have failed.
-pub(super) async fn send(links: Links, request: Request<Bytes>) -> Result<LoginReply, Status> {
+pub(crate) async fn send(links: Links, request: Request<Bytes>) -> Result<LoginReply, Status> {
     let begun = Instant::now();
     let mut attempts = FuturesUnordered::new();
     loop {

@@ -8,9 +8,9 @@ use tonic::transport::{Endpoint, channel::Change};
 
 use crate::sync::lock;
 
-pub(super) struct EndpointList {
+pub(crate) struct EndpointList {
     /// For the clients.
-    pub(super) sender: mpsc::Sender<Change<Uri, Endpoint>>,
+    pub(crate) sender: mpsc::Sender<Change<Uri, Endpoint>>,
     state: Mutex<EndpointListState>,
 }
 
@@ -20,14 +20,14 @@ struct EndpointListState {
 }
 
 impl EndpointList {
-    pub(super) fn new(endpoints: Arc<[String]>) -> Self {
+    pub(crate) fn new(endpoints: Arc<[String]>) -> Self {
         // Changes wait here until the next request, so that they need no task.
         let (sender, changes) = mpsc::channel(Semaphore::MAX_PERMITS);
         Self { sender, state: Mutex::new(EndpointListState { endpoints, changes }) }
     }
 
     /// Returns the present list. It is the same allocation until the list changes.
-    pub(super) fn endpoints(&self) -> Arc<[String]> {
+    pub(crate) fn endpoints(&self) -> Arc<[String]> {
         let mut state = lock(&self.state);
         while let Ok(change) = state.changes.try_recv() {
             let list = &state.endpoints;

@@ -10,11 +10,11 @@ use futures_util::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::link::{Link, status_of, unreachable};
-use super::request_kind::RequestKind;
-use super::status_class::StatusClass;
-use super::times::CALL_TIMEOUT;
 use crate::error::{Verdict, verdict};
+use crate::transport::connection::link::{Link, status_of, unreachable};
+use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::connection::status_class::StatusClass;
+use crate::transport::times::CALL_TIMEOUT;
 
 const ANY_KEY: &str = "\0";
 
@@ -27,14 +27,14 @@ const TOO_LONG_TTL: i64 = 9_000_000_001;
 impl Link {
     /// Has the member serve a request of each kind. A frozen member accepts connections, and a learner or a proxy answers,
     /// too.
-    pub(super) async fn check(&self, kinds: &[RequestKind]) -> Result<(), Status> {
+    pub(crate) async fn check(&self, kinds: &[RequestKind]) -> Result<(), Status> {
         try_join_all(kinds.iter().map(|kind| self.check_one(*kind))).await?;
         Ok(())
     }
 
     /// Checks both members at the same moment. Returns whether this one fails some kind, or takes three times as long as `other`
     /// and `margin` more: if all members are slow, one is first by chance. Fails if `other` does.
-    pub(super) async fn is_worse(&self, other: &Self, kinds: &[RequestKind], margin: Duration) -> Result<bool, Status> {
+    pub(crate) async fn is_worse(&self, other: &Self, kinds: &[RequestKind], margin: Duration) -> Result<bool, Status> {
         let begun = Instant::now();
         let is_worse = async |kind| match select(pin!(self.check_one(kind)), pin!(other.check_one(kind))).await {
             Either::Left((Ok(()), _)) => Ok(false),

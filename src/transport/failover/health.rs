@@ -10,18 +10,18 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 
-use super::caller::Spread;
-use super::request_kind::RequestKind;
-use super::status_class::StatusClass;
-use super::times::{HEAD_START, SILENCE_THRESHOLD};
 use super::unanswered::Unanswered;
-use super::warnings;
 use crate::error::explain;
 use crate::sync::lock;
+use crate::transport::connection::caller::Spread;
+use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::connection::status_class::StatusClass;
+use crate::transport::times::{HEAD_START, SILENCE_THRESHOLD};
+use crate::transport::warnings;
 
 /// What is known of a connection from the messages that passed.
 #[derive(Debug, Default)]
-pub(super) struct LinkHealth {
+pub(crate) struct LinkHealth {
     /// The connection is closed, or takes no further request.
     over: AtomicBool,
     unanswered: Mutex<Unanswered>,
@@ -29,26 +29,26 @@ pub(super) struct LinkHealth {
     asked: Notify,
     answered: Notify,
     /// Another member serves what this one has failed to.
-    pub(super) replaced: CancellationToken,
+    pub(crate) replaced: CancellationToken,
     /// Each stream of the user's has a receiver, and ends when this is true.
-    pub(super) is_dead: watch::Sender<bool>,
+    pub(crate) is_dead: watch::Sender<bool>,
     /// When the last write was sent that was answered promptly.
     prompt_write: watch::Sender<Option<Instant>>,
     /// The id of the member in the last reply, or 0.
     member: AtomicU64,
-    pub(super) spread: Spread,
+    pub(crate) spread: Spread,
     /// Each request has a token until the end of its response. Health checks have none.
-    pub(super) open_requests: TaskTracker,
-    pub(super) open_logins: TaskTracker,
+    pub(crate) open_requests: TaskTracker,
+    pub(crate) open_logins: TaskTracker,
 }
 
 impl LinkHealth {
-    pub(super) fn new(spread: Spread) -> Self {
+    pub(crate) fn new(spread: Spread) -> Self {
         Self { spread, ..Self::default() }
     }
 
     /// Notes who has answered.
-    pub(super) fn read_header(&self, header: &PbResponseHeader) {
+    pub(crate) fn read_header(&self, header: &PbResponseHeader) {
         let last = self.member.swap(header.member_id, Relaxed);
         if last != 0 && header.member_id != 0 && last != header.member_id {
             self.spread.note();
@@ -56,7 +56,7 @@ impl LinkHealth {
     }
 
     /// Notes the answer to a write that was `sent` then.
-    pub(super) fn note_write(&self, sent: Instant) {
+    pub(crate) fn note_write(&self, sent: Instant) {
         if sent.elapsed() < SILENCE_THRESHOLD {
             self.prompt_write.send_replace(Some(sent));
         }
@@ -64,7 +64,7 @@ impl LinkHealth {
 
     /// Completes when a write that leaves from now on is answered promptly. etcd applies writes in their order, so an older one
     /// is lost then. A follower says nothing if a write does not reach its leader. A lost release would then delay the next holder until its timeout.
-    pub(super) async fn until_overtaken(&self) {
+    pub(crate) async fn until_overtaken(&self) {
         let now = Instant::now();
         let mut prompt = self.prompt_write.subscribe();
         loop {
@@ -80,7 +80,7 @@ impl LinkHealth {
     }
 
     /// Notes that a message leaves.
-    pub(super) fn on_request(&self, kind: RequestKind) {
+    pub(crate) fn on_request(&self, kind: RequestKind) {
         let begins_wait = self.unanswered().on_request(kind, Instant::now());
         if begins_wait {
             self.asked.notify_one();
@@ -88,7 +88,7 @@ impl LinkHealth {
     }
 
     /// Notes an answer of etcd.
-    pub(super) fn on_response(&self, kind: RequestKind) {
+    pub(crate) fn on_response(&self, kind: RequestKind) {
         let mut unanswered = self.unanswered();
         let was_reported = unanswered.is_reported();
         unanswered.on_response(kind, Instant::now());
@@ -101,7 +101,7 @@ impl LinkHealth {
     }
 
     /// Notes the error with which a request has ended.
-    pub(super) fn judge(&self, kind: RequestKind, status: &Status) {
+    pub(crate) fn judge(&self, kind: RequestKind, status: &Status) {
         match StatusClass::of(status) {
             StatusClass::Serves => self.on_response(kind),
             StatusClass::Unavailable | StatusClass::Refuses => self.refuse(kind, status),
@@ -109,27 +109,27 @@ impl LinkHealth {
         }
     }
 
-    pub(super) fn refuse(&self, kind: RequestKind, status: &Status) {
+    pub(crate) fn refuse(&self, kind: RequestKind, status: &Status) {
         let refusal = explain(&status.clone().into());
         self.unanswered().refuse(kind, refusal, Instant::now());
         self.asked.notify_one();
     }
 
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.over.store(true, Relaxed);
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.over.load(Relaxed)
     }
 
     /// Returns whether the next request may take this connection.
-    pub(super) fn is_fit(&self) -> bool {
+    pub(crate) fn is_fit(&self) -> bool {
         !self.is_over() && self.unanswered().due().is_none_or(|due| Instant::now() < due)
     }
 
     /// Completes when a kind of request is overdue.
-    pub(super) async fn until_overdue(&self) {
+    pub(crate) async fn until_overdue(&self) {
         loop {
             let now = Instant::now();
             let due = self.unanswered().due();
@@ -143,17 +143,17 @@ impl LinkHealth {
     }
 
     /// Completes when the connection is fit again.
-    pub(super) async fn until_fit(&self) {
+    pub(crate) async fn until_fit(&self) {
         self.until(|| self.is_fit()).await;
     }
 
     /// Completes when a request of this kind may take the connection, although others may not.
-    pub(super) async fn until_fit_for(&self, kind: RequestKind) {
+    pub(crate) async fn until_fit_for(&self, kind: RequestKind) {
         self.until(|| !self.is_over() && self.unanswered().admits(kind, Instant::now())).await;
     }
 
     /// Completes when the connection may only be slow: something is overdue, and nothing of that was refused.
-    pub(super) async fn until_only_silent(&self) {
+    pub(crate) async fn until_only_silent(&self) {
         self.until(|| !self.is_over() && self.unanswered().is_only_silent(Instant::now())).await;
     }
 
@@ -167,7 +167,7 @@ impl LinkHealth {
         }
     }
 
-    pub(super) fn unanswered(&self) -> MutexGuard<'_, Unanswered> {
+    pub(crate) fn unanswered(&self) -> MutexGuard<'_, Unanswered> {
         lock(&self.unanswered)
     }
 }

@@ -25,18 +25,18 @@ use tower::BoxError;
 
 use super::caller::Origin;
 use super::first_reply;
-use super::health::LinkHealth;
 use super::link::Link;
-use super::login::AUTHENTICATE;
 use super::request_kind::{MESSAGE_PREFIX_BYTES, RequestKind};
-use super::times::SILENCE_THRESHOLD;
 use crate::error::{abandoned, after_service};
 use crate::sync::lock;
+use crate::transport::failover::health::LinkHealth;
+use crate::transport::login::disabled::AUTHENTICATE;
+use crate::transport::times::SILENCE_THRESHOLD;
 
 /// HTTP/2 sends so much in one frame. Others can overtake a larger request on the network.
 const SMALL_BYTES: usize = 16_384;
 
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     health: Arc<LinkHealth>,
     uri: Uri,
     /// Known when the first message leaves.
@@ -61,7 +61,7 @@ struct Incoming {
 }
 
 impl Exchange {
-    pub(super) fn new(health: Arc<LinkHealth>, uri: Uri, body: Body) -> Arc<Self> {
+    pub(crate) fn new(health: Arc<LinkHealth>, uri: Uri, body: Body) -> Arc<Self> {
         Arc::new(Self {
             _open: health.open_requests.token(),
             health,
@@ -72,7 +72,7 @@ impl Exchange {
         })
     }
 
-    pub(super) async fn send(
+    pub(crate) async fn send(
         self: &Arc<Self>,
         link: &Link,
         head: Parts,
@@ -133,7 +133,7 @@ impl Exchange {
     }
 
     /// Returns the body of the request if nobody has read of it: then etcd cannot have acted on it.
-    pub(super) fn take_unread(&self) -> Option<Body> {
+    pub(crate) fn take_unread(&self) -> Option<Body> {
         lock(&self.unread).take()
     }
 

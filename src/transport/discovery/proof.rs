@@ -13,11 +13,11 @@ use etcd_client::{Client, ConnectOptions, Error, GetOptions};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::link::{Link, status_of, unreachable};
-use super::login::is_without_authentication;
-use super::times::LOGIN_TIMEOUT;
 use crate::error::{Verdict, verdict};
 use crate::name::Revision;
+use crate::transport::connection::link::{Link, status_of, unreachable};
+use crate::transport::login::disabled::is_without_authentication;
+use crate::transport::times::LOGIN_TIMEOUT;
 
 /// No cluster is founded by more members. It bounds the search for the founders.
 const MOST_MEMBERS: usize = 12;
@@ -33,20 +33,20 @@ pub(crate) struct LeaseProof {
 
 /// What tells a store from all others.
 #[derive(Clone, Debug)]
-pub(super) struct ClusterIdentity {
-    pub(super) cluster: u64,
-    pub(super) lease: Option<LeaseProof>,
+pub(crate) struct ClusterIdentity {
+    pub(crate) cluster: u64,
+    pub(crate) lease: Option<LeaseProof>,
     /// The ids of the members that have joined since the first list of members.
-    pub(super) joined: Vec<u64>,
+    pub(crate) joined: Vec<u64>,
 }
 
 impl ClusterIdentity {
-    pub(super) fn can_prove(&self) -> bool {
+    pub(crate) fn can_prove(&self) -> bool {
         self.lease.is_some() || !self.joined.is_empty()
     }
 
     /// Fails unless the store behind `link` has this identity. Logs in only if etcd tells nothing without.
-    pub(super) async fn prove(&self, link: &Link, options: &ConnectOptions) -> Result<(), Status> {
+    pub(crate) async fn prove(&self, link: &Link, options: &ConnectOptions) -> Result<(), Status> {
         let mut is_same = self.are_known_to(link, None).await;
         if is_same.is_err() {
             let logging_in = timeout(LOGIN_TIMEOUT, self.are_known_to(link, Some(options.clone())));
@@ -86,7 +86,7 @@ impl ClusterIdentity {
 
 /// Returns the members that have founded `cluster`, if all of them are among `members`. The id of a cluster is the beginning
 /// of the SHA-1 of its founders' ids, in ascending order.
-pub(super) fn founders(cluster: u64, members: &[u64]) -> Vec<u64> {
+pub(crate) fn founders(cluster: u64, members: &[u64]) -> Vec<u64> {
     let mut members = members.to_vec();
     members.sort_unstable();
     if members.len() > MOST_MEMBERS {

@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::caller::Spread;
 use super::endpoint_list::EndpointList;
-use super::link::Link;
-use super::login::Login;
 use super::members::KnownMembers;
 use super::names::{Lookup, Names};
 use super::settings::{Options, Settings};
+use crate::transport::connection::caller::Spread;
+use crate::transport::connection::link::Link;
+use crate::transport::login::disabled::Login;
 
 /// All that a search needs to know.
-pub(super) struct Route {
-    pub(super) given: EndpointList,
-    pub(super) settings: Settings,
-    pub(super) members: KnownMembers,
-    pub(super) login: Login,
-    pub(super) names: Names,
-    pub(super) spread: Spread,
+pub(crate) struct Route {
+    pub(crate) given: EndpointList,
+    pub(crate) settings: Settings,
+    pub(crate) members: KnownMembers,
+    pub(crate) login: Login,
+    pub(crate) names: Names,
+    pub(crate) spread: Spread,
 }
 
 impl Route {
-    pub(super) fn new(endpoints: Vec<String>, options: Options, lookup: Lookup) -> Self {
+    pub(crate) fn new(endpoints: Vec<String>, options: Options, lookup: Lookup) -> Self {
         let endpoints: Arc<[String]> = endpoints.into();
         Self {
             given: EndpointList::new(endpoints.clone()),
@@ -37,13 +37,13 @@ impl Route {
     }
 
     /// Waits until the name of some endpoint has an address, or none has. Fails if that takes longer than `limit`.
-    pub(super) async fn look_up(&self, limit: Duration) -> Result<(), String> {
+    pub(crate) async fn look_up(&self, limit: Duration) -> Result<(), String> {
         let Some(valid) = self.settings.last() else { return Ok(()) };
         self.names.prepare(&self.settings.endpoints(&self.given.endpoints(), &valid), limit).await
     }
 
     /// Learns from time to time where the members are, for a later search.
-    pub(super) async fn follow(&self, link: &Link) {
+    pub(crate) async fn follow(&self, link: &Link) {
         // A program that ends at once needs no list.
         let mut delay = Duration::from_millis(fastrand::u64(500..1_500));
         while !link.health.is_over() {

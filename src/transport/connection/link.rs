@@ -12,31 +12,31 @@ use tonic::{Status, body::Body};
 use tower::{BoxError, ServiceExt as _, service_fn, util::BoxCloneSyncService};
 
 use super::caller::Spread;
-use super::health::LinkHealth;
 use super::limits::LinkLimits;
-use super::login::{AUTHENTICATE, TOKEN};
 use super::socket::{self, BatchedSocket};
 use super::status_class::{StatusClass, translate};
-use super::times::CONNECT_TIMEOUT;
 use crate::error::NO_PORT;
 use crate::sync::lock;
+use crate::transport::failover::health::LinkHealth;
+use crate::transport::login::disabled::{AUTHENTICATE, TOKEN};
+use crate::transport::times::CONNECT_TIMEOUT;
 
 /// The most that HTTP/2 allows. Each stream that the user does not read takes up to 2 MiB of it, and a full window stops renewals.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 #[derive(Clone)]
-pub(super) struct Link {
-    pub(super) at: SocketAddr,
-    pub(super) endpoint: Uri,
+pub(crate) struct Link {
+    pub(crate) at: SocketAddr,
+    pub(crate) endpoint: Uri,
     channel: Channel,
-    pub(super) limits: LinkLimits,
-    pub(super) health: Arc<LinkHealth>,
+    pub(crate) limits: LinkLimits,
+    pub(crate) health: Arc<LinkHealth>,
     /// The last that a request had.
     token: Arc<Mutex<Option<HeaderValue>>>,
 }
 
 impl Link {
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         at: SocketAddr,
         endpoint: &Endpoint,
         limits: LinkLimits,
@@ -68,7 +68,7 @@ impl Link {
     }
 
     /// Sends a request. A login has no time limit here.
-    pub(super) async fn call(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+    pub(crate) async fn call(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let is_login = request.uri().path() == AUTHENTICATE;
         let call = self.channel.clone().oneshot(request);
         let response =
@@ -81,11 +81,11 @@ impl Link {
     }
 
     /// Returns a client that uses only this link. Logs in if the options have a user.
-    pub(super) async fn client(&self, options: Option<ConnectOptions>) -> Result<Client, Error> {
+    pub(crate) async fn client(&self, options: Option<ConnectOptions>) -> Result<Client, Error> {
         self.client_with_token(None, options).await
     }
 
-    pub(super) async fn client_with_token(
+    pub(crate) async fn client_with_token(
         &self,
         token: Option<HeaderValue>,
         options: Option<ConnectOptions>,
@@ -102,26 +102,26 @@ impl Link {
     }
 
     /// Asks the member for the members of its cluster, as whoever sent the last request.
-    pub(super) async fn member_list(&self) -> Result<MemberListResponse, Error> {
+    pub(crate) async fn member_list(&self) -> Result<MemberListResponse, Error> {
         self.client_with_token(self.token(), None).await?.member_list().await
     }
 
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(crate) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.health, &other.health)
     }
 
     /// Returns the endpoint, and its address if that is not the same.
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let endpoint = self.endpoint.authority().map_or("", |authority| authority.as_str());
         let at = self.at.to_string();
         if endpoint == at { at } else { format!("{endpoint} ({at})") }
     }
 
-    pub(super) fn token(&self) -> Option<HeaderValue> {
+    pub(crate) fn token(&self) -> Option<HeaderValue> {
         lock(&self.token).clone()
     }
 
-    pub(super) fn keep_token(&self, token: Option<&HeaderValue>) {
+    pub(crate) fn keep_token(&self, token: Option<&HeaderValue>) {
         let mut kept = lock(&self.token);
         if token.is_some() && kept.as_ref() != token {
             *kept = token.cloned();
@@ -140,14 +140,14 @@ trait OlderTonic: Sized {
 impl OlderTonic for Endpoint {}
 
 /// Returns the status for a member that has not answered.
-pub(super) fn unreachable(error: impl Into<BoxError>) -> Status {
+pub(crate) fn unreachable(error: impl Into<BoxError>) -> Status {
     let mut status = Status::unavailable("connect error");
     status.set_source(error.into().into());
     status
 }
 
 /// Adds the likely reason why no etcd answers at `endpoint`, if that has no port.
-pub(super) fn blame_port(status: Status, endpoint: &Uri) -> Status {
+pub(crate) fn blame_port(status: Status, endpoint: &Uri) -> Status {
     if endpoint.port().is_some() || StatusClass::of(&status) != StatusClass::Broken {
         return status;
     }
@@ -156,7 +156,7 @@ pub(super) fn blame_port(status: Status, endpoint: &Uri) -> Status {
     blamed
 }
 
-pub(super) fn status_of(error: Error) -> Status {
+pub(crate) fn status_of(error: Error) -> Status {
     match error {
         Error::GRpcStatus(status) => status,
         error => unreachable(error),

@@ -14,7 +14,7 @@ pub(crate) type Dialler = fn(SocketAddr) -> BoxFuture<'static, io::Result<Duplex
 
 pub(crate) static DIALLER: OnceLock<Dialler> = OnceLock::new();
 
-pub(super) async fn instead_of<Io>(
+pub(crate) async fn instead_of<Io>(
     tcp: impl Future<Output = Result<Io, BoxError>>,
     at: SocketAddr,
 ) -> Result<Either<Io, DuplexStream>, BoxError> {
@@ -25,6 +25,6 @@ pub(super) async fn instead_of<Io>(
 }
 
 /// A second thread would race with the simulation.
-pub(super) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     if DIALLER.get().is_some() { tokio::spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn with_first_reply<F: Future>(opening: F) -> (F::Output, Optio
 }
 
 /// Keeps the reply at the beginning of a response, if it is complete and somebody waits for it.
-pub(super) fn note(data: &[u8]) {
+pub(crate) fn note(data: &[u8]) {
     // One byte says "not compressed", four have the length.
     let Some((&[0, a, b, c, d], rest)) = data.split_first_chunk() else { return };
     let Some(message) = rest.get(..u32::from_be_bytes([a, b, c, d]) as usize) else { return };

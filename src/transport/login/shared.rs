@@ -21,12 +21,12 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
 use tower::BoxError;
 
-use super::caller::Origin;
-use super::links::Links;
-use super::login_attempts::{self, LoginReply};
-use super::request_kind::RequestKind;
-use super::times::{CALL_TIMEOUT, LOGIN_TIMEOUT};
+use super::attempts::{self, LoginReply};
 use crate::sync::lock;
+use crate::transport::connection::caller::Origin;
+use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::links::Links;
+use crate::transport::times::{CALL_TIMEOUT, LOGIN_TIMEOUT};
 
 /// After a slow login, etcd still refuses requests that have left with the old token. For so long, these get the same new one.
 const SLOW_TOKEN_RETENTION: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ struct EndedLogin {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct SharedLogin(Arc<Mutex<Logins>>);
+pub(crate) struct SharedLogin(Arc<Mutex<Logins>>);
 
 /// A login is known by its message, which has the user and the password.
 #[derive(Default)]
@@ -58,7 +58,7 @@ struct Logins {
 }
 
 impl SharedLogin {
-    pub(super) async fn log_in(self, links: Links, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+    pub(crate) async fn log_in(self, links: Links, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         // As for any request, the time limit begins when there is a link.
@@ -117,7 +117,7 @@ impl Logins {
 }
 
 fn begin(links: &Links, request: Request<Bytes>) -> Answer {
-    let sending = login_attempts::send(links.clone(), request);
+    let sending = attempts::send(links.clone(), request);
     let begun = Instant::now();
     let login = async move { sending.await.map(|reply| EndedLogin { reply, begun, ended: Instant::now() }) };
     let task = AbortOnDropHandle::new(links.runtime().spawn(login));

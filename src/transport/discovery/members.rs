@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use etcd_client::MemberListResponse;
 use http::Uri;
 
-use super::link::Link;
 use super::names::Names;
 use super::proof::{ClusterIdentity, LeaseProof, founders};
-use super::request_kind::RequestKind;
 use crate::sync::lock;
+use crate::transport::connection::link::Link;
+use crate::transport::connection::request_kind::RequestKind;
 
 /// For this long, a member that failed is asked after all others. It may serve reads, and still fail the next write.
 const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub(super) struct KnownMembers {
+pub(crate) struct KnownMembers {
     failed: Mutex<HashMap<SocketAddr, MemberFailure>>,
     member_list: Mutex<Option<MemberList>>,
     /// The newest lease of the session, if the client has one.
@@ -32,21 +32,21 @@ struct MemberFailure {
 
 /// What a member has told of its cluster.
 #[derive(Clone, Debug)]
-pub(super) struct MemberList {
+pub(crate) struct MemberList {
     cluster: u64,
     /// The ids of the members that may have founded the cluster.
     first: BTreeSet<u64>,
     /// The ids of the members in the last list.
     last: Vec<u64>,
     /// Where the members say that they can be reached. Empty if a tunnel or a proxy is in between.
-    pub(super) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
     /// The address of the member that told this.
     by: IpAddr,
 }
 
 impl KnownMembers {
     /// Notes that the member at `at` has failed, with these kinds of request if that is known.
-    pub(super) fn note_failure(&self, at: SocketAddr, kinds: &[RequestKind]) {
+    pub(crate) fn note_failure(&self, at: SocketAddr, kinds: &[RequestKind]) {
         let mut failed = self.failed();
         let failure =
             failed.entry(at).or_insert_with(|| MemberFailure { when: Instant::now(), kinds: BTreeSet::new() });
@@ -54,17 +54,17 @@ impl KnownMembers {
         failure.kinds.extend(kinds);
     }
 
-    pub(super) fn note_success(&self, at: SocketAddr) {
+    pub(crate) fn note_success(&self, at: SocketAddr) {
         self.failed().remove(&at);
     }
 
     /// Returns what the member at `at` has failed to serve lately.
-    pub(super) fn failed_kinds(&self, at: SocketAddr) -> Vec<RequestKind> {
+    pub(crate) fn failed_kinds(&self, at: SocketAddr) -> Vec<RequestKind> {
         self.failed().get(&at).map(|failure| failure.kinds.iter().copied().collect()).unwrap_or_default()
     }
 
     /// The lowest rank is asked first. Equals are asked in a random order, so that clients spread over the members.
-    pub(super) fn rank(&self, at: SocketAddr) -> (bool, u8) {
+    pub(crate) fn rank(&self, at: SocketAddr) -> (bool, u8) {
         (self.failed().contains_key(&at), fastrand::u8(..))
     }
 
@@ -75,7 +75,7 @@ impl KnownMembers {
     }
 
     /// Keeps what the member behind `link` tells of its cluster.
-    pub(super) async fn learn(&self, list: &MemberListResponse, link: &Link, names: &Names) {
+    pub(crate) async fn learn(&self, list: &MemberListResponse, link: &Link, names: &Names) {
         // etcd's `grpc-proxy` may answer without a cluster.
         let Some(cluster) = list.header().map(|header| header.cluster_id()).filter(|cluster| *cluster != 0) else {
             return;
@@ -98,21 +98,21 @@ impl KnownMembers {
         *member_list = Some(MemberList { cluster, first, last, endpoints, by: link.at.ip() });
     }
 
-    pub(super) fn member_list(&self) -> Option<MemberList> {
+    pub(crate) fn member_list(&self) -> Option<MemberList> {
         lock(&self.member_list).clone()
     }
 
     /// Returns whether the client is known to have reached a member at that member's own address.
-    pub(super) fn is_direct(&self) -> bool {
+    pub(crate) fn is_direct(&self) -> bool {
         lock(&self.member_list).as_ref().is_some_and(|member_list| !member_list.endpoints.is_empty())
     }
 
-    pub(super) fn remember_lease(&self, lease: LeaseProof) {
+    pub(crate) fn remember_lease(&self, lease: LeaseProof) {
         *lock(&self.lease) = Some(lease);
     }
 
     /// Returns what tells this store from all others, if anything does.
-    pub(super) fn identity(&self) -> Option<ClusterIdentity> {
+    pub(crate) fn identity(&self) -> Option<ClusterIdentity> {
         let MemberList { cluster, first, last, .. } = self.member_list()?;
         let joined = last.into_iter().filter(|member| !first.contains(member)).collect();
         Some(ClusterIdentity { cluster, lease: lock(&self.lease).clone(), joined }).filter(ClusterIdentity::can_prove)
@@ -136,7 +136,7 @@ async fn is_direct(list: &MemberListResponse, link: &Link, names: &Names) -> boo
 impl MemberList {
     /// Whether an advertised address can be that of a member. Many members advertise `localhost`, the default, or
     /// `0.0.0.0`: from another machine, these lead to whatever listens there.
-    pub(super) fn can_be_at(&self, address: IpAddr) -> bool {
+    pub(crate) fn can_be_at(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         !address.is_unspecified() && (!address.is_loopback() || self.by.to_canonical().is_loopback())
     }

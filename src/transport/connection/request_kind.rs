@@ -6,10 +6,10 @@
 use prost::Message;
 
 /// gRPC puts five bytes before each message.
-pub(super) const MESSAGE_PREFIX_BYTES: usize = 5;
+pub(crate) const MESSAGE_PREFIX_BYTES: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RequestKind {
+pub(crate) enum RequestKind {
     Read,
     /// All that goes through the log of Raft, also logins, but no grants.
     Write,
@@ -37,7 +37,7 @@ struct OpOutline {
 
 impl RequestKind {
     /// Returns the kind of the request to `path` whose body begins with `body`.
-    pub(super) fn of(path: &str, body: &[u8]) -> Self {
+    pub(crate) fn of(path: &str, body: &[u8]) -> Self {
         match path.strip_prefix("/etcdserverpb.").unwrap_or_default() {
             "KV/Range" => Self::Read,
             "KV/Txn" if only_reads(body) => Self::Read,
@@ -51,16 +51,16 @@ impl RequestKind {
     }
 
     /// Returns whether a request of this kind is a stream without an end, which its owner opens again if it breaks.
-    pub(super) fn is_stream(self) -> bool {
+    pub(crate) fn is_stream(self) -> bool {
         matches!(self, Self::Watch | Self::Renewal)
     }
 
     /// Returns whether requests of this kind go through the log of Raft, in their order.
-    pub(super) fn is_proposal(self) -> bool {
+    pub(crate) fn is_proposal(self) -> bool {
         matches!(self, Self::Write | Self::Grant)
     }
 
-    pub(super) fn plural(self) -> &'static str {
+    pub(crate) fn plural(self) -> &'static str {
         match self {
             Self::Read => "reads",
             Self::Write => "writes",

@@ -8,7 +8,7 @@ use tonic::{Code, Status, body::Body};
 use crate::error::{NO_MEMBER, shows_wrong_setting};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StatusClass {
+pub(crate) enum StatusClass {
     /// etcd does what it is asked, or has a reason not to that any member has.
     Serves,
     /// The member cannot serve at the moment: it has no leader, or the request has timed out there.
@@ -22,7 +22,7 @@ pub(super) enum StatusClass {
 }
 
 impl StatusClass {
-    pub(super) fn of(status: &Status) -> Self {
+    pub(crate) fn of(status: &Status) -> Self {
         if status.source().is_some() {
             return Self::Broken;
         }
@@ -39,7 +39,7 @@ impl StatusClass {
 
 /// Returns the `latest` failure, unless only the `earlier` one says why connections break. With TLS 1.3, the server refuses a
 /// certificate after the handshake, and the client may see only that the connection is closed.
-pub(super) fn most_telling(latest: Status, earlier: Option<Status>) -> Status {
+pub(crate) fn most_telling(latest: Status, earlier: Option<Status>) -> Status {
     let says_little = StatusClass::of(&latest) == StatusClass::Broken && !shows_wrong_setting(&latest);
     earlier.filter(|earlier| says_little && shows_wrong_setting(earlier)).unwrap_or(latest)
 }
@@ -49,7 +49,7 @@ fn is_of_etcd(status: &Status) -> bool {
 }
 
 /// Puts what a proxy or a web server answers into a status that says so, and that etcd-client takes for nothing else.
-pub(super) fn translate(response: Response<Body>) -> Response<Body> {
+pub(crate) fn translate(response: Response<Body>) -> Response<Body> {
     let status = match Status::from_header_map(response.headers()) {
         Some(status) if is_of_etcd(&status) => return response,
         Some(status) if status.code() == Code::Unavailable => no_member(status.message()),

@@ -27,7 +27,7 @@ pub(crate) fn check(endpoints: &[String]) -> Result<(), String> {
         if !has_good || format!("{scheme}{endpoint}").parse::<Uri>().is_err() {
             return Err(format!("{endpoint:?}: {flaw}"));
         }
-        tracing::warn!(target: super::warnings::TARGET, "the endpoint {endpoint:?} cannot work: {flaw}");
+        tracing::warn!(target: crate::transport::warnings::TARGET, "the endpoint {endpoint:?} cannot work: {flaw}");
     }
     Ok(())
 }
