@@ -28,8 +28,8 @@ async fn main() -> anyhow::Result<()> {
     let name = env::args().nth(1).unwrap_or_else(|| format!("api-{}", std::process::id()));
     let session = SessionBuilder::connect(&etcd.endpoints).identity(&name).ttl(Duration::from_secs(5)).open().await?;
 
-    // `run` campaigns, leads, and campaigns again, until Ctrl-C or SIGTERM. When a term is about to end, `ending` fires. The work
-    // then has two seconds to finish, and only after that the next replica leads.
+    // `run` campaigns, leads, and campaigns again, until Ctrl-C or SIGTERM. When a term is about to end, `ending`
+    // fires. The work then has two seconds to finish, and only after that the next replica leads.
     println!("{name} is a candidate; Ctrl-C to stop");
     let election = session.election("examples/leader").grace(Duration::from_secs(2));
     let ran = election.run(name.as_str(), shutdown, lead).await;
@@ -59,8 +59,8 @@ async fn lead(term: Arc<Leadership>) {
             () = ending.cancelled() => break,
             _ = rounds.tick() => {}
         }
-        // The leader writes through its term, so etcd refuses the write if another one leads. The report is attached to the
-        // term's lease: etcd deletes it with the lease.
+        // The leader writes through its term, so etcd refuses the write if another one leads. The report is attached to
+        // the term's lease: etcd deletes it with the lease.
         let with_lease = PutOptions::new().with_lease(term.lease());
         let report = TxnOp::put("examples/report", format!("{} in round {round}", term.token()), Some(with_lease));
         match term.txn(Txn::new().and_then([report])).await {

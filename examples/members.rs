@@ -1,7 +1,7 @@
 //! A service registry: every instance says where it is and how it feels, and a load balancer knows whom to ask.
 //!
-//! Here all instances are tasks of one process. As processes they do the same, and an instance that crashes is gone when its
-//! lease has expired.
+//! Here all instances are tasks of one process. As processes they do the same, and an instance that crashes is gone
+//! when its lease has expired.
 //!
 //! ```text
 //! cargo run --example members

@@ -1,9 +1,8 @@
 //! Three replicas are restarted one after the other. A leader first transfers to the replica with the newest data.
 //! Otherwise a replica could lead that has just started, and still has to read everything.
 //!
-//! Each replica registers a key that says how many entries it has read. Before its restart, the leader reads these keys,
-//! and names the best replica as its successor. If that fails, it resigns, and the next candidate
-//! leads.
+//! Each replica registers a key that says how many entries it has read. Before its restart, the leader reads these
+//! keys, and names the best replica as its successor. If that fails, it resigns, and the next candidate leads.
 //!
 //! ```text
 //! cargo run --example rolling_restart

@@ -1,5 +1,5 @@
-//! Work under a lock that has to be free within three seconds. The program fails if the lock is not free, if it is lost,
-//! if etcd does not answer in time, or if the work fails.
+//! Work under a lock that has to be free within three seconds. The program fails if the lock is not free, if it is
+//! lost, if etcd does not answer in time, or if the work fails.
 //!
 //! ```text
 //! ETCD_ENDPOINTS=localhost:2379 cargo run --example within

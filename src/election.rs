@@ -36,9 +36,9 @@ use etcd_client::KeyValue;
 ///
 /// Most services need only [`run`](Self::run). It campaigns, leads, and campaigns again, until you tell it to stop.
 ///
-/// The candidate that has stood longest leads. After a rolling restart, the replica that restarted first therefore leads
-/// all elections of a service. To spread several such tasks over the replicas, use [`Partitions`](crate::Partitions) with
-/// one partition for each task.
+/// The candidate that has stood longest leads. After a rolling restart, the replica that restarted first therefore
+/// leads all elections of a service. To spread several such tasks over the replicas, use
+/// [`Partitions`](crate::Partitions) with one partition for each task.
 ///
 /// Go's `concurrency.Election` and `etcdctl elect` can take part in the same election.
 ///
@@ -91,8 +91,9 @@ impl Election {
         self.queue.as_str()
     }
 
-    /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A leader
-    /// transfers to the candidate with the highest priority above its own. Other ways to campaign ignore priorities.
+    /// Sets the priority of this replica in [`run`](Self::run) and [`try_run`](Self::try_run). The default is 0. A
+    /// leader transfers to the candidate with the highest priority above its own. Other ways to campaign ignore
+    /// priorities.
     ///
     /// At the shutdown of `run`, and usually in [`step_down`](Self::step_down), a leader resigns for the candidate with
     /// the highest priority.
@@ -109,8 +110,8 @@ impl Election {
     /// highest priority only after a term of at least 30 TTLs. The price is that a deployment soon after an election
     /// can cost one more failover.
     ///
-    /// The term goes on if the preferred candidate does not answer, or if a candidate before it cannot give way, such as a
-    /// Go client. A leader that knows no priorities never transfers.
+    /// The term goes on if the preferred candidate does not answer, or if a candidate before it cannot give way, such
+    /// as a Go client. A leader that knows no priorities never transfers.
     ///
     /// # Examples
     ///
@@ -138,9 +139,9 @@ impl Election {
     /// a candidate for this long, without failing renewals, before its own priority ends the term of another.
     ///
     /// The default is three TTLs, so that a lease has to prove itself. After each term that was shorter than ten times
-    /// `min_term`, the replica has to be a candidate twice as long, up to 64 times `min_term`. So a preferred replica that
-    /// fails again and again interrupts the others less and less often. This count begins anew with each call of `run`,
-    /// so a process that crashes whenever it leads needs a growing delay before its restart.
+    /// `min_term`, the replica has to be a candidate twice as long, up to 64 times `min_term`. So a preferred replica
+    /// that fails again and again interrupts the others less and less often. This count begins anew with each call of
+    /// `run`, so a process that crashes whenever it leads needs a growing delay before its restart.
     pub fn min_term(mut self, min_term: Duration) -> Self {
         self.preference.min_term = min_term;
         self
@@ -209,8 +210,8 @@ impl Election {
 
     /// Campaigns for at most `limit`. Returns `None` if this candidate did not get to lead in time.
     ///
-    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to answer.
-    /// After `None`, the candidate's key is deleted in the background.
+    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to
+    /// answer. After `None`, the candidate's key is deleted in the background.
     ///
     /// # Errors
     ///

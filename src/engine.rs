@@ -54,8 +54,8 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///    - outages: [`keep_order`](Self::keep_order), [`give_up_order`](Self::give_up_order);
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
 ///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
-/// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is a retry token for what is
-///    [throttled](Self::throttled).
+/// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is a retry token for
+///    what is [throttled](Self::throttled).
 /// 3. It does what `settle` returns, in that order.
 pub(crate) struct Engine {
     context: Context,
@@ -126,7 +126,8 @@ impl Engine {
         }
     }
 
-    /// Notes that a request may take effect whatever its reply says: a proxy may have passed it on before it refused it.
+    /// Notes that a request may take effect whatever its reply says: a proxy may have passed it on before it refused
+    /// it.
     pub(crate) fn doubt(&mut self, request: &Request) {
         if request.config.lease == self.context.config.lease {
             self.report(request.name.prefix().as_bytes(), |queue, _| queue.doubt(request.id));

@@ -27,8 +27,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// The reason why an operation of this crate failed.
 ///
 /// The text says what happened: `etcd at 127.0.0.1:2379: connection refused`. It names the endpoints if the session
-/// has the built-in connection, as with [`Session::connect`](crate::Session::connect). Control characters in text from etcd are
-/// escaped. [`source`](std::error::Error::source) returns the error of etcd-client, if there is one.
+/// has the built-in connection, as with [`Session::connect`](crate::Session::connect). Control characters in text from
+/// etcd are escaped. [`source`](std::error::Error::source) returns the error of etcd-client, if there is one.
 /// [`is_transient`](Self::is_transient) says whether another try can help.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -41,7 +41,8 @@ pub enum Error {
     Closed,
 
     /// The request may or may not have taken effect: the connection broke, the time limit passed, a proxy answered in
-    /// etcd's place, or a transaction met a full database. This is not gRPC's status `UNKNOWN`, which is an [`Etcd`](Self::Etcd) error.
+    /// etcd's place, or a transaction met a full database. This is not gRPC's status `UNKNOWN`, which is an
+    /// [`Etcd`](Self::Etcd) error.
     Unknown,
 
     /// The name is not valid. No request was sent.
@@ -175,7 +176,8 @@ pub enum Loss {
     Expired,
     /// etcd no longer knows the lease: an operator revoked it, or etcd expired it too early, for example after its
     /// leader was frozen. It also stands for [`Rewound`](Self::Rewound) if etcd is too slow to show that within half a
-    /// second, or if the request for a lock is the first to miss the lease: the hold ends without waiting for the exact reason.
+    /// second, or if the request for a lock is the first to miss the lease: the hold ends without waiting for the exact
+    /// reason.
     #[error("the lease was revoked")]
     Revoked,
     /// Somebody else deleted the key of the hold. The lease is alive.
@@ -191,9 +193,9 @@ pub enum Loss {
     /// The owner released the hold.
     #[error("the hold was released")]
     Released,
-    /// The deadline passed while etcd refused to renew the lease. Since 3.4.42, 3.5.28 and 3.6.9, etcd does so if the user
-    /// may not write one of the keys of the lease, which includes all locks of the session. It also does so after the
-    /// user's password was changed.
+    /// The deadline passed while etcd refused to renew the lease. Since 3.4.42, 3.5.28 and 3.6.9, etcd does so if the
+    /// user may not write one of the keys of the lease, which includes all locks of the session. It also does so after
+    /// the user's password was changed.
     #[error(
         "etcd refused to renew the lease: the password has changed, or the user needs write permission for every lock of the session"
     )]
@@ -234,8 +236,8 @@ impl Error {
     /// | [`NotACandidate`](Self::NotACandidate), [`CannotBeAsked`](Self::CannotBeAsked) | yes: candidates come and go |
     /// | all others | no |
     ///
-    /// A name without an address, and a connection that is refused or closed without a reason, are transient. They may mean a
-    /// wrong endpoint, but an etcd that has not started yet looks the same.
+    /// A name without an address, and a connection that is refused or closed without a reason, are transient. They may
+    /// mean a wrong endpoint, but an etcd that has not started yet looks the same.
     ///
     /// # Examples
     ///

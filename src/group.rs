@@ -204,8 +204,9 @@ impl Member {
     ///
     /// # Errors
     ///
-    /// Those of [`Group::join`]. If the update fails, the old value stays. [`Error::Unknown`] if etcd does not answer before
-    /// the session's [deadline](Session::deadline). The session then writes the value as soon as etcd answers again.
+    /// Those of [`Group::join`]. If the update fails, the old value stays. [`Error::Unknown`] if etcd does not answer
+    /// before the session's [deadline](Session::deadline). The session then writes the value as soon as etcd answers
+    /// again.
     ///
     /// # Cancel safety
     ///
@@ -227,8 +228,8 @@ impl Member {
     /// # Errors
     ///
     /// [`Error::Closed`] if the session is closed first, [`Error::Lost`] if the lease ends before etcd answers, and
-    /// [`Error::Etcd`] if etcd refuses for one TTL, for example because of a missing permission. The member's key is then
-    /// deleted with the lease.
+    /// [`Error::Etcd`] if etcd refuses for one TTL, for example because of a missing permission. The member's key is
+    /// then deleted with the lease.
     ///
     /// # Cancel safety
     ///

@@ -113,9 +113,9 @@ impl Guard {
     /// Returns the key in etcd that represents this hold. Its create revision is the [token](Self::token). After the
     /// hold has ended, the session may use the same key for another one.
     ///
-    /// With the key and the token you can [fence a transaction](crate::guide::fencing#with-another-client) of any client.
-    /// So this call has the effect of [`compare`](Self::compare): the next holder waits until etcd has deleted the key.
-    /// For a log line, use the name and the token instead.
+    /// With the key and the token you can [fence a transaction](crate::guide::fencing#with-another-client) of any
+    /// client. So this call has the effect of [`compare`](Self::compare): the next holder waits until etcd has deleted
+    /// the key. For a log line, use the name and the token instead.
     ///
     /// A task can keep a [`Partition`](crate::Partition) after its release. If nobody has asked for its key before, you
     /// then get only the prefix `NAME/`, with which no fenced transaction succeeds.
@@ -209,8 +209,8 @@ impl Guard {
     /// # Errors
     ///
     /// [`Error::Lost`](crate::Error::Lost) if you do not hold the lock: nothing was written.
-    /// [`Error::Unknown`](crate::Error::Unknown) if etcd did not answer in time, if a proxy answered in its place, or if
-    /// the database is full: the transaction may have been applied, and a warning gives the reason.
+    /// [`Error::Unknown`](crate::Error::Unknown) if etcd did not answer in time, if a proxy answered in its place, or
+    /// if the database is full: the transaction may have been applied, and a warning gives the reason.
     /// [`Error::Etcd`](crate::Error::Etcd) if etcd refused it or could not be reached: nothing was written.
     ///
     /// # Cancel safety

@@ -1,4 +1,5 @@
-// The pages link to files. Of two definitions of a link the first one counts, so `links.md` leads rustdoc to items instead.
+// The pages link to files. Of two definitions of a link the first one counts, so `links.md` leads rustdoc to items
+// instead.
 #![doc = concat!(include_str!("guide/links.md"), include_str!("../docs/guide/README.md"))]
 
 macro_rules! pages {

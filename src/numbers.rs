@@ -1,8 +1,8 @@
 //! Small numbers, each of which one replica has at a time.
 //!
 //! 1. The number `N` is the mutex `NAME/N`, and only this mutex excludes others. A read of the pool tells which to try.
-//! 2. If no number is free, callers queue for the mutex `NAME`. Only its holder watches the pool, so a release wakes one
-//!    waiter. A caller that sees waiters queues behind them.
+//! 2. If no number is free, callers queue for the mutex `NAME`. Only its holder watches the pool, so a release wakes
+//!    one waiter. A caller that sees waiters queues behind them.
 
 use std::collections::HashSet;
 use std::iter::repeat_with;
@@ -61,8 +61,8 @@ pub struct NumberPool {
 }
 
 impl Session {
-    /// Returns a handle to the pool `name`, which has `count` numbers. Makes no request. The rules for names are those of
-    /// [`Session::mutex`].
+    /// Returns a handle to the pool `name`, which has `count` numbers. Makes no request. The rules for names are those
+    /// of [`Session::mutex`].
     pub fn numbers(&self, name: impl AsRef<str>, count: u32) -> NumberPool {
         NumberPool { waiters: self.mutex(name), count, cooldown: Duration::ZERO }
     }
@@ -115,7 +115,8 @@ impl NumberPool {
     ///
     /// # Errors
     ///
-    /// Those of [`take`](Self::take) and [`Mutex::try_lock`], and [`Error::Lost`] if the number is lost in its cooldown.
+    /// Those of [`take`](Self::take) and [`Mutex::try_lock`], and [`Error::Lost`] if the number is lost in its
+    /// cooldown.
     ///
     /// # Cancel safety
     ///

@@ -112,8 +112,8 @@ impl Once {
     /// A slot costs etcd one small key and one lease for this time. After a restart of etcd,
     /// [the clocks decide](crate::guide::jobs#how-long-a-slot-is-remembered).
     ///
-    /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due. Its
-    /// default is 7 days in a schedule, too.
+    /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due.
+    /// Its default is 7 days in a schedule, too.
     pub fn keep(mut self, keep: Duration) -> Self {
         self.keep = Some(keep);
         self
@@ -139,9 +139,9 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// As [`Mutex::lock`]. [`Error::Lost`](crate::Error::Lost) if the lock was lost before the work had finished, or if etcd refuses the
-    /// record because the hold has ended. Another replica may then run the slot again, unless you chose
-    /// [`at_most_once`](Self::at_most_once). The inner `Err` is the error of the work.
+    /// As [`Mutex::lock`]. [`Error::Lost`](crate::Error::Lost) if the lock was lost before the work had finished, or if
+    /// etcd refuses the record because the hold has ended. Another replica may then run the slot again, unless you
+    /// chose [`at_most_once`](Self::at_most_once). The inner `Err` is the error of the work.
     ///
     /// # Panics
     ///
@@ -226,7 +226,8 @@ impl Once {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::InvalidOption`](crate::Error::InvalidOption) for an empty slot, and an error if etcd does not answer.
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::InvalidOption`](crate::Error::InvalidOption) for an
+    /// empty slot, and an error if etcd does not answer.
     ///
     /// # Cancel safety
     ///

@@ -2,15 +2,15 @@
 
 use etcd_client::KeyValue;
 
-/// From here on, a number in a key can be a lease. etcd and this crate choose the ids of leases at random from 63 bits. A
-/// small number is a name that somebody chose, such as `jobs/42`.
+/// From here on, a number in a key can be a lease. etcd and this crate choose the ids of leases at random from 63 bits.
+/// A small number is a name that somebody chose, such as `jobs/42`.
 const LEAST_LEASE: i64 = 1 << 32;
 
 /// Returns the lease of a key, or 0 if it has none.
 ///
 /// Only this file reads the field. etcd 3.7.0 to 3.7.4 leave the lease out when only keys are requested
-/// (etcd #22209). Then the name of the key tells it, for keys of this crate, of Go's `concurrency` and of `etcdctl`. For
-/// other names the answer is 0. Where the lease of such a key matters, read its value, too.
+/// (etcd #22209). Then the name of the key tells it, for keys of this crate, of Go's `concurrency` and of `etcdctl`.
+/// For other names the answer is 0. Where the lease of such a key matters, read its value, too.
 #[expect(clippy::disallowed_methods, reason = "everybody else calls this function")]
 pub(crate) fn lease_of(kv: &KeyValue) -> i64 {
     lease_from_parts(kv.key(), kv.value(), kv.lease())

@@ -42,8 +42,8 @@ const MAX_COUNT: u32 = 100_000;
 /// Work that is divided into a fixed number of partitions. The running replicas share them evenly.
 ///
 /// Every replica calls [`run`](Self::run) with the same name and number. When a replica comes or goes, hardly
-/// more partitions move than necessary. A partition has one holder at a time: each has a lock of its own, `NAME/INDEX`, with a
-/// [fencing token](crate::Guard::token).
+/// more partitions move than necessary. A partition has one holder at a time: each has a lock of its own, `NAME/INDEX`,
+/// with a [fencing token](crate::Guard::token).
 ///
 /// The replicas are the members of the [`Group`] with the same name.
 ///

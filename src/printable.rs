@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-/// Escapes whatever a terminal would not show as it is: control characters, line breaks, marks that change the direction
-/// of writing, characters without a width. What is escaped already stays as it is.
+/// Escapes whatever a terminal would not show as it is: control characters, line breaks, marks that change the
+/// direction of writing, characters without a width. What is escaped already stays as it is.
 ///
-/// Everything that comes from etcd goes through here on its way to a terminal, a log or an error message: anybody who may
-/// write to etcd has written it.
+/// Everything that comes from etcd goes through here on its way to a terminal, a log or an error message: anybody who
+/// may write to etcd has written it.
 pub(crate) fn printable(text: &str) -> Cow<'_, str> {
     let is_plain = |letter: char| matches!(letter, '"' | '\'' | '\\') || letter.escape_debug().len() == 1;
     if text.chars().all(is_plain) {

@@ -45,8 +45,8 @@ pub struct Registration {
 impl Session {
     /// Writes `key` with `value`, and keeps it until you drop the [`Registration`].
     ///
-    /// The session's namespace is put before the key. Otherwise the key is up to you, and may begin with a slash. Do not
-    /// use the part before its last slash as the name of a lock or an election: the key would count as a holder. If
+    /// The session's namespace is put before the key. Otherwise the key is up to you, and may begin with a slash. Do
+    /// not use the part before its last slash as the name of a lock or an election: the key would count as a holder. If
     /// your process restarts within the TTL, its old key still exists. You then get
     /// [`Error::KeyTaken`](crate::Error::KeyTaken) until the old lease has expired.
     ///

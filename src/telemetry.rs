@@ -54,13 +54,14 @@ pub(crate) struct Holding {
     since: Instant,
 }
 
-/// Returns a lease for the field `lease_hex`. It is padded as by `etcdctl`, so a search for the form of `tenure show` finds it, too.
+/// Returns a lease for the field `lease_hex`. It is padded as by `etcdctl`, so a search for the form of `tenure show`
+/// finds it, too.
 pub(crate) fn hex(lease: i64) -> String {
     format!("{lease:016x}")
 }
 
-/// Warns if the keys of `name` have the namespace twice. There can be any number of such names, so only the first one of each
-/// namespace is logged.
+/// Warns if the keys of `name` have the namespace twice. There can be any number of such names, so only the first one
+/// of each namespace is logged.
 pub(crate) fn warn_of_repeated_namespace(namespace: &str, name: &str) {
     static WARNED: Mutex<BTreeSet<Box<str>>> = Mutex::new(BTreeSet::new());
     if namespace.is_empty() || !name.starts_with(namespace) {

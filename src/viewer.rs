@@ -22,13 +22,13 @@ const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Reads who holds, waits and leads, without a session.
 ///
-/// A viewer has no lease and writes nothing, so a role that may only read is enough. Use it for dashboards, and for clients
-/// that only have to find the leader.
+/// A viewer has no lease and writes nothing, so a role that may only read is enough. Use it for dashboards, and for
+/// clients that only have to find the leader.
 ///
 /// [`connect_client`](crate::connect_client) returns a client that finds etcd again after a failure or a move.
 ///
-/// A viewer needs to read `NAME/`. The identities of candidates are in the keys of their sessions, under `~session/`. If the
-/// role may not read these, the viewer shows the last part of a candidate's key instead.
+/// A viewer needs to read `NAME/`. The identities of candidates are in the keys of their sessions, under `~session/`.
+/// If the role may not read these, the viewer shows the last part of a candidate's key instead.
 ///
 /// # Examples
 ///
@@ -62,7 +62,8 @@ impl Viewer {
         Self { requests: Requests::new(client.into(), CALL_TIMEOUT), namespace: String::new() }
     }
 
-    /// Sets the prefix of all names, as [`SessionBuilder::namespace`](crate::SessionBuilder::namespace) does for a session.
+    /// Sets the prefix of all names, as [`SessionBuilder::namespace`](crate::SessionBuilder::namespace) does for a
+    /// session.
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = namespace.into();
         self
@@ -72,7 +73,8 @@ impl Viewer {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::InvalidOption`](crate::Error::InvalidOption) for an invalid namespace, and an error if etcd does not answer.
+    /// [`Error::InvalidName`](crate::Error::InvalidName), [`Error::InvalidOption`](crate::Error::InvalidOption) for an
+    /// invalid namespace, and an error if etcd does not answer.
     ///
     /// # Cancel safety
     ///
@@ -85,7 +87,8 @@ impl Viewer {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName) and [`Error::InvalidOption`](crate::Error::InvalidOption). Later errors are the last item of the stream.
+    /// [`Error::InvalidName`](crate::Error::InvalidName) and [`Error::InvalidOption`](crate::Error::InvalidOption).
+    /// Later errors are the last item of the stream.
     ///
     /// # Cancel safety
     ///
@@ -158,7 +161,8 @@ impl Viewer {
             .collect())
     }
 
-    /// Returns what became of the [job](crate::Once) `name`, also while nobody runs it. Needs to read `~session/job/NAME`.
+    /// Returns what became of the [job](crate::Once) `name`, also while nobody runs it. Needs to read
+    /// `~session/job/NAME`.
     ///
     /// `None` means that no replica has reported on the job, or not for [a long time](crate::Once::keep).
     ///

@@ -2,7 +2,8 @@
 //!
 //! tokio lets two things wait for a worker that is blocked:
 //!
-//! 1. All timers and sockets, if that worker drove them while the others slept (tokio #4730). A [`Nudger`] wakes another.
+//! 1. All timers and sockets, if that worker drove them while the others slept (tokio #4730). A [`Nudger`] wakes
+//!    another.
 //! 2. The task that the blocking task has woken or spawned last. [`share_woken_task`] lets another worker take it.
 //!
 //! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger.
@@ -25,8 +26,9 @@ const THREAD: &str = "tenure-nudger";
 /// The thread runs while this is not empty. Only the thread removes entries.
 static NUDGERS: Mutex<Vec<Weak<Nudger>>> = Mutex::new(Vec::new());
 
-/// While this exists, a thread spawns an empty task in its runtime now and then. The worker that wakes up for it takes over the
-/// timers and sockets, if nobody drives them. All nudgers share the thread, and it ends after the last of them.
+/// While this exists, a thread spawns an empty task in its runtime now and then. The worker that wakes up for it takes
+/// over the timers and sockets, if nobody drives them. All nudgers share the thread, and it ends after the last of
+/// them.
 pub(crate) struct Nudger {
     runtime: Handle,
     /// The sessions that one worker has opened share their nudger. Runtimes have an id only since tokio 1.49.
@@ -35,7 +37,8 @@ pub(crate) struct Nudger {
 }
 
 impl Nudger {
-    /// Call it in a task of `runtime`. Returns `None` if that has no second worker, or if the system allows no further thread.
+    /// Call it in a task of `runtime`. Returns `None` if that has no second worker, or if the system allows no further
+    /// thread.
     pub(crate) fn of(runtime: &Handle) -> Option<Arc<Self>> {
         if runtime.metrics().num_workers() == 1 {
             return None;
@@ -77,7 +80,8 @@ fn nudge_all() {
     }
 }
 
-/// Lets other workers run the task that the present task has woken or spawned last. Call it before the caller's code goes on.
+/// Lets other workers run the task that the present task has woken or spawned last. Call it before the caller's code
+/// goes on.
 ///
 /// tokio keeps that task in a slot from which no other worker steals. An empty task takes the slot.
 pub(crate) fn share_woken_task() {

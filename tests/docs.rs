@@ -97,7 +97,8 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     for page in Page::all("docs/guide") {
         let name = page.path.file_stem().ok_or("no name")?.display();
         for block in page.blocks() {
-            // `tests/etcd/proxies.rs` runs the configurations of the proxies. `tests/blocks` has the lines for an exporter.
+            // `tests/etcd/proxies.rs` runs the configurations of the proxies. `tests/blocks` has the lines for an
+            // exporter.
             assert!(
                 ["rust", "sh", "toml", "nginx", "haproxy"].contains(&block.language),
                 "{name}: ```{}",
@@ -298,8 +299,8 @@ fn the_demo_prints_what_the_page_shows() -> TestResult {
     Ok(())
 }
 
-/// The lines for Cargo.toml, in a package beside this one. `cargo tree` looks at the crates of this platform only: those
-/// are there, since this program is built from them.
+/// The lines for Cargo.toml, in a package beside this one. `cargo tree` looks at the crates of this platform only:
+/// those are there, since this program is built from them.
 #[tokio::test]
 async fn the_dependencies_that_the_readme_shows_are_a_manifest() -> TestResult {
     let readme = Page::read("README.md");

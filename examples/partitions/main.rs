@@ -1,8 +1,8 @@
 //! A sharded indexer: replicas divide twelve partitions among themselves, and the shares move as they come and go.
 //!
-//! Three replicas start as processes. One is killed, another one starts, and one is stopped for longer than its lease lives
-//! and then goes on. Every replica writes what it has indexed, fenced by the token of the partition. The example checks that
-//! each partition always has an owner again, and that no late write of a former owner gets through.
+//! Three replicas start as processes. One is killed, another one starts, and one is stopped for longer than its lease
+//! lives and then goes on. Every replica writes what it has indexed, fenced by the token of the partition. The example
+//! checks that each partition always has an owner again, and that no late write of a former owner gets through.
 //!
 //! ```text
 //! cargo run --example partitions

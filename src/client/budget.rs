@@ -1,7 +1,7 @@
 //! One budget for all hedged requests and retries of a session, so that an overload of etcd ends by itself.
 //!
-//! Each hedge and each retry acquires one of the [`RetryTokens`], and waits while there is none. A full budget has 10 for
-//! hedges and 12 for retries. First tries, deletions, and the streams for renewals and watches need none.
+//! Each hedge and each retry acquires one of the [`RetryTokens`], and waits while there is none. A full budget has 10
+//! for hedges and 12 for retries. First tries, deletions, and the streams for renewals and watches need none.
 //!
 //! | what happens | the budget afterwards |
 //! |---|---|
@@ -10,10 +10,12 @@
 //! | etcd answers, however late | has all tokens for retries |
 //! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry if it has fewer than 2, or else for a hedge |
 //!
-//! The crate's own connection has no tokens for hedges, unless a proxy spreads its requests: all would reach the same member.
+//! The crate's own connection has no tokens for hedges, unless a proxy spreads its requests: all would reach the same
+//! member.
 //!
-//! On other clients, a member that hangs is got round as long as another one answers. If all of etcd is slow, hedges would only add to its
-//! load. A session then has about one extra request on its way, and learns from it when etcd is back.
+//! On other clients, a member that hangs is got round as long as another one answers. If all of etcd is slow, hedges
+//! would only add to its load. A session then has about one extra request on its way, and learns from it when etcd is
+//! back.
 //!
 //! The budget only throttles, and `backoff.rs` has only the delays. Retries are decided in these files:
 //!
@@ -91,7 +93,8 @@ impl Budget {
         let is_prompt = sent.elapsed() <= LATE_CALL_THRESHOLD;
         let shows_no_load = match outcome {
             Ok(_) => is_prompt,
-            // etcd has not worked on a request that has never left or was lost, or that it has refused for lack of a leader.
+            // etcd has not worked on a request that has never left or was lost, or that it has refused for lack of a
+            // leader.
             Err(error) => (is_prompt || error.is_without_effect() || error.is_abandoned()) && !error.is_overload(),
         };
         let mut balance = lock(&self.balance);

@@ -10,7 +10,8 @@ use crate::error::{Error, Result};
 const KEYS_PER_READ: usize = 100;
 
 impl Requests {
-    /// Returns what each of the keys holds, or `None` if it does not exist. The keys may be read at different revisions.
+    /// Returns what each of the keys holds, or `None` if it does not exist. The keys may be read at different
+    /// revisions.
     pub(crate) async fn get_each(
         &self,
         mut keys: &[impl AsRef<[u8]>],

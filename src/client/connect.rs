@@ -20,7 +20,8 @@ use crate::transport::warnings::Opening;
 use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, invalid};
 use etcd_client::{self, Client, ConnectOptions};
 
-/// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is dead.
+/// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is
+/// dead.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the connect options that a session needs. Add TLS, credentials and more to them.
@@ -46,8 +47,9 @@ pub fn connect_options() -> ConnectOptions {
 
 /// Connects a client that finds its way to etcd anew whenever a connection ends, as the client of a session does.
 ///
-/// Use it for a [`Viewer`](crate::Viewer), and for requests of your own. `options` is called before every connection, for
-/// example to read certificates again: see [`SessionBuilder::connect_with_fn`](crate::SessionBuilder::connect_with_fn).
+/// Use it for a [`Viewer`](crate::Viewer), and for requests of your own. `options` is called before every connection,
+/// for example to read certificates again: see
+/// [`SessionBuilder::connect_with_fn`](crate::SessionBuilder::connect_with_fn).
 ///
 /// # Examples
 ///
@@ -67,8 +69,9 @@ pub fn connect_options() -> ConnectOptions {
 /// # Errors
 ///
 /// [`Error::InvalidOption`] if an endpoint is not a URI, or if `options` fails. [`Error::Etcd`] instead if that may
-/// pass: `options` times out, or the process is short of descriptors or memory. If the options have a user, the client logs
-/// in: [`Error::Etcd`] if etcd refuses, or cannot be reached within 2 s. Without a user, the first request connects.
+/// pass: `options` times out, or the process is short of descriptors or memory. If the options have a user, the client
+/// logs in: [`Error::Etcd`] if etcd refuses, or cannot be reached within 2 s. Without a user, the first request
+/// connects.
 ///
 /// # Cancel safety
 ///
@@ -137,8 +140,8 @@ impl Target {
     }
 }
 
-/// Whether the program has switched on etcd-client's feature `tls-openssl`. Then only the client's own connections speak
-/// TLS. It has no other way to tell.
+/// Whether the program has switched on etcd-client's feature `tls-openssl`. Then only the client's own connections
+/// speak TLS. It has no other way to tell.
 fn has_openssl() -> bool {
     format!("{:?}", ConnectOptions::new()).contains("otls")
 }

@@ -1,5 +1,5 @@
-//! Warns of much data further down below a name, such as `myapp/config/..` beside the election `myapp`. It is in no queue. But
-//! etcd cannot list only the direct children of a prefix, so each list of the queue carries the data along.
+//! Warns of much data further down below a name, such as `myapp/config/..` beside the election `myapp`. It is in no
+//! queue. But etcd cannot list only the direct children of a prefix, so each list of the queue carries the data along.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

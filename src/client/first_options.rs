@@ -1,5 +1,5 @@
-//! Reads the connect options of a new client. Options that are wrong are an error at once. A process that is short of threads or
-//! descriptors may soon have them again.
+//! Reads the connect options of a new client. Options that are wrong are an error at once. A process that is short of
+//! threads or descriptors may soon have them again.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! Lets a request go on in the background if its future is dropped.
 //!
-//! To drop a request resets its stream. HTTP/2 ends a connection after 1,024 frames for such streams, and proxies end it
-//! after many resets. All other requests on the connection would fail with it.
+//! To drop a request resets its stream. HTTP/2 ends a connection after 1,024 frames for such streams, and proxies end
+//! it after many resets. All other requests on the connection would fail with it.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

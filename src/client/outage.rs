@@ -1,5 +1,5 @@
-//! The renewals of a session find the end of an outage for all of its requests. So those can back off for long, and still go on
-//! at once.
+//! The renewals of a session find the end of an outage for all of its requests. So those can back off for long, and
+//! still go on at once.
 
 use std::time::Duration;
 

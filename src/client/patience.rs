@@ -1,4 +1,5 @@
-//! How long opening a session may take. Its steps share the time: the connect options, the look-up, the login, and the lease.
+//! How long opening a session may take. Its steps share the time: the connect options, the look-up, the login, and the
+//! lease.
 
 use std::time::Duration;
 
@@ -18,8 +19,8 @@ impl Patience {
         Self { limit, since: Instant::now() }
     }
 
-    /// Returns the instant from which the limit counts for a step that begins now. After a step that has succeeded late, the
-    /// next one still gets as much time as without patience.
+    /// Returns the instant from which the limit counts for a step that begins now. After a step that has succeeded
+    /// late, the next one still gets as much time as without patience.
     pub(crate) fn next_step(self) -> Instant {
         let most_spent = self.limit.unwrap_or_default().saturating_sub(CALL_TIMEOUT);
         Instant::now() - self.since.elapsed().min(most_spent)

@@ -89,8 +89,8 @@ impl Requests {
         self.client.watch_client().max_decoding_message_size(MAX_REPLY)
     }
 
-    /// Makes a call under a time limit of ours, since the client may have none. The call fails early if it is probably lost, so
-    /// that the caller can repeat it.
+    /// Makes a call under a time limit of ours, since the client may have none. The call fails early if it is probably
+    /// lost, so that the caller can repeat it.
     pub(crate) fn call<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
         call: F,
@@ -150,15 +150,15 @@ impl Requests {
         Error::failed(error).at(&self.endpoints)
     }
 
-    /// Fetches a new token. Returns an error if etcd refuses for good. After any other failure, the next call that needs
-    /// the token fails, too.
+    /// Fetches a new token. Returns an error if etcd refuses for good. After any other failure, the next call that
+    /// needs the token fails, too.
     pub(crate) async fn reauthenticate(&self) -> Result<()> {
         self.log_in().await.map(|_| ())
     }
 
     /// Fetches a new token, and returns whether there is one. Calls that need one at the same time share a request,
-    /// because to check a password takes etcd some 60 ms of processor time. Each of them can complete it, also if nobody
-    /// polls the others any more. Returns an error if etcd refuses for good.
+    /// because to check a password takes etcd some 60 ms of processor time. Each of them can complete it, also if
+    /// nobody polls the others any more. Returns an error if etcd refuses for good.
     pub(crate) async fn log_in(&self) -> Result<bool> {
         // The timer is the caller's own: the runtime of another one may shut down.
         match timeout(self.call_limit, self.login()).await {
@@ -190,8 +190,8 @@ impl Requests {
         })
     }
 
-    /// Retries calls that do no harm twice, until they succeed. Logs in again if the token has expired. Returns an error
-    /// if etcd refuses a call or the login for good. The caller limits the time.
+    /// Retries calls that do no harm twice, until they succeed. Logs in again if the token has expired. Returns an
+    /// error if etcd refuses a call or the login for good. The caller limits the time.
     pub(crate) async fn retry<T, F: Future<Output = Result<T, CallError>>>(&self, calls: impl Fn() -> F) -> Result<T> {
         let mut delays = backoff::delays();
         loop {
@@ -262,8 +262,8 @@ impl Requests {
         }
     }
 
-    /// Reads, until etcd answers or a time limit passes. If the answer takes long, others are asked, too, because a member
-    /// may hang.
+    /// Reads, until etcd answers or a time limit passes. If the answer takes long, others are asked, too, because a
+    /// member may hang.
     pub(crate) async fn read<T, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
         read: impl Fn(Kv) -> F,
@@ -299,8 +299,8 @@ impl Requests {
     }
 }
 
-/// The begin and the end of a call wake the tasks of the connection, which also carries the renewals. The user's code may block
-/// the thread afterwards.
+/// The begin and the end of a call wake the tasks of the connection, which also carries the renewals. The user's code
+/// may block the thread afterwards.
 fn beside_users_code<F: Future>(call: F) -> impl Future<Output = F::Output> {
     let mut call = Box::pin(call);
     poll_fn(move |context| {

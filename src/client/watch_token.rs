@@ -29,7 +29,8 @@ impl WatchToken {
     /// Prepares the next stream: backs off, and logs in if an expired token can explain `why` the last one broke.
     pub(crate) async fn recover(&mut self, requests: &Requests, why: &str, delays: &mut Delays) {
         let needs_login = is_stale_token(why) || is_denial(why);
-        // Other requests have found the token expired, too. After a pause, their login would be over, and this a second one.
+        // Other requests have found the token expired, too. After a pause, their login would be over, and this a second
+        // one.
         if !needs_login || self.is_fresh() {
             requests.outage.back_off(delays).await;
         }

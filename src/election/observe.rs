@@ -273,8 +273,8 @@ impl Observer {
         Ok(())
     }
 
-    /// The watch has reported everything before `revision`. If that is not what was read, it belongs to another history,
-    /// whose revisions are higher than the old ones by now.
+    /// The watch has reported everything before `revision`. If that is not what was read, it belongs to another
+    /// history, whose revisions are higher than the old ones by now.
     fn compare(&mut self, revision: i64) -> Result<(), Break> {
         match self.resumed.take_if(|read| read.revision < revision) {
             Some(Event { what: What::Everyone(candidates), .. }) if candidates != self.state.candidates => {

@@ -224,7 +224,8 @@ async fn behind(queue: &QueueHandle, term: &Leadership) -> Result<Vec<KeyValue>>
     Ok(keys)
 }
 
-/// Makes the best of `keys` that can be reached the next in the queue, and returns it. Of equals, the oldest is the best.
+/// Makes the best of `keys` that can be reached the next in the queue, and returns it. Of equals, the oldest is the
+/// best.
 async fn choose(
     queue: &QueueHandle,
     term: &Leadership,

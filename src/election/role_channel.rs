@@ -37,8 +37,8 @@ impl Election {
     /// A task of the session's runtime feeds the channel. If that runtime is stuck, the channel keeps its last value. A
     /// probe on another thread has to ask [`term`](Self::term), which reads the clock.
     ///
-    /// The first call starts that task, with one watch. The task ends when all receivers are dropped. The channel closes
-    /// when the session ends.
+    /// The first call starts that task, with one watch. The task ends when all receivers are dropped. The channel
+    /// closes when the session ends.
     ///
     /// # Examples
     ///

@@ -48,7 +48,8 @@ impl Election {
     /// - **If the leadership is lost**, `run` drops the work at once.
     /// - **If the work returns**, `run` resigns and campaigns again, behind the other candidates.
     ///
-    /// If renewals fail when this replica is elected, `run` keeps the term, and calls `work` when they are acknowledged again.
+    /// If renewals fail when this replica is elected, `run` keeps the term, and calls `work` when they are acknowledged
+    /// again.
     ///
     /// The next leader starts after your work has been dropped. Tasks that your work has spawned are not dropped:
     /// they have to watch `ending` themselves.
@@ -60,8 +61,8 @@ impl Election {
     ///
     /// # Examples
     ///
-    /// The work may borrow what it needs. If it has to own something, as in a spawned task, clone that for each term. An
-    /// `async move |term|` closure that captures does not compile here: it "does not implement `FnMut`".
+    /// The work may borrow what it needs. If it has to own something, as in a spawned task, clone that for each term.
+    /// An `async move |term|` closure that captures does not compile here: it "does not implement `FnMut`".
     ///
     /// ```
     /// # #[tokio::main]
@@ -159,9 +160,10 @@ impl Election {
     /// Ends the present term of a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone.
     ///
     /// The term ends as at shutdown: [`ending`](Leadership::ending) fires, the work has its [`grace`](Self::grace)
-    /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). If it has already
-    /// given up or lost a term in this call of `run`, and the present one is shorter than 30 TTLs, the oldest candidate leads
-    /// instead. Then it campaigns again, behind the other candidates. If there are none, it is elected again.
+    /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). If it has
+    /// already given up or lost a term in this call of `run`, and the present one is shorter than 30 TTLs, the oldest
+    /// candidate leads instead. Then it campaigns again, behind the other candidates. If there are none, it is elected
+    /// again.
     ///
     /// Returns `true` once etcd has confirmed, and `false` if this replica does not lead.
     ///
@@ -179,8 +181,8 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// [`Error::Lost`] if the leadership was lost before the replica could resign, or if etcd does not confirm before the
-    /// deadline. The term has ended in these cases, too.
+    /// [`Error::Lost`] if the leadership was lost before the replica could resign, or if etcd does not confirm before
+    /// the deadline. The term has ended in these cases, too.
     ///
     /// # Cancel safety
     ///
@@ -194,8 +196,8 @@ impl Election {
         }
     }
 
-    /// Leads again and again, until `shutdown` fires or `last` returns a result. After each term, `last` gets the outcome
-    /// of the work and that of the resignation.
+    /// Leads again and again, until `shutdown` fires or `last` returns a result. After each term, `last` gets the
+    /// outcome of the work and that of the resignation.
     async fn lead_until<F, Fut, E, R>(
         &self,
         value: Vec<u8>,

@@ -1,11 +1,12 @@
 //! Lets the requests of several queues share one transaction. That costs etcd a fraction of the single requests.
 //!
 //! 1. A batch creates keys, or it deletes keys. So a deletion depends on no condition.
-//! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no order.
-//! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone. The
-//!    same happens if etcd refuses the batch. So no request fails because of another.
-//! 4. The condition of a try is false whenever its name is taken. So tries share a batch only with tries, which want all
-//!    their names or none. Such a batch is never split.
+//! 2. It has at most one request of each queue. Two keys of one queue would get the same create revision, and so no
+//!    order.
+//! 3. It has the conditions of all its requests, and does nothing unless all are true. Then each request is sent alone.
+//!    The same happens if etcd refuses the batch. So no request fails because of another.
+//! 4. The condition of a try is false whenever its name is taken. So tries share a batch only with tries, which want
+//!    all their names or none. Such a batch is never split.
 //! 5. No write is in a nested transaction. Before 3.4.42, 3.5.28 and 3.6.9, etcd checks no permissions in a nested one.
 
 use std::sync::Arc;

@@ -122,7 +122,8 @@ fn a_try_ends_although_the_queue_changes_before_each_of_its_requests() {
     assert!(world.holds(0));
 }
 
-/// The session key is rewritten whenever a place leaves that has sent a hedge. So a hedge with its old revision would rarely help.
+/// The session key is rewritten whenever a place leaves that has sent a hedge. So a hedge with its old revision would
+/// rarely help.
 #[test]
 fn a_hedged_request_has_the_newest_session_key_revision() {
     let mut world = World::new(Plan::calm(&[Rule::READ; 2], 1));
@@ -254,7 +255,8 @@ fn a_key_is_not_gone_just_because_its_name_is_used_again() {
     assert!(!world.holds(2));
 }
 
-/// A rewind brings the old revision of the session key back, so a late request creates its key. A new place must not hide that key.
+/// A rewind brings the old revision of the session key back, so a late request creates its key. A new place must not
+/// hide that key.
 #[test]
 fn a_late_key_proves_a_rewind() {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 2], 1) });
@@ -274,7 +276,8 @@ fn a_try_does_not_hold_by_the_late_key_of_an_earlier_place() {
     assert!(world.holds(1) && !world.holds(0));
 }
 
-/// The rewritten session key gets the revision that the old one had before a rewind, so it does not stop the late request.
+/// The rewritten session key gets the revision that the old one had before a rewind, so it does not stop the late
+/// request.
 #[test]
 fn a_session_key_that_does_not_advance_proves_a_rewind() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX; 3], 1));

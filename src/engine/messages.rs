@@ -19,9 +19,9 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(50);
 /// The limit of a list that has none.
 pub(crate) const NO_LIST_LIMIT: usize = usize::MAX;
 
-/// Returns whether a write of the session key at the revision `written` proves that etcd's history was rewound. The session
-/// knew the revision `known` when it sent the request. Within one history, every write has a new revision. A session key that
-/// gets its old revision again stops no late request.
+/// Returns whether a write of the session key at the revision `written` proves that etcd's history was rewound. The
+/// session knew the revision `known` when it sent the request. Within one history, every write has a new revision. A
+/// session key that gets its old revision again stops no late request.
 pub(crate) fn rewrite_proves_rewind(known: Revision, written: Revision) -> bool {
     written <= known
 }
@@ -132,8 +132,8 @@ pub(crate) enum PlaceEvent {
     Doubted,
     /// Why it is about to be refused.
     Error(Error),
-    /// Its holder has released it, and no write of that holder is on its way. So the session may send a receipt to other
-    /// sessions now, before etcd has deleted the key.
+    /// Its holder has released it, and no write of that holder is on its way. So the session may send a receipt to
+    /// other sessions now, before etcd has deleted the key.
     HandedOver,
     Ended(End),
     /// etcd has answered the deletion of its key.

@@ -94,7 +94,8 @@ struct Place {
     step: Step,
     /// For a try: how many more times it may enter under a condition.
     tries: Option<u8>,
-    /// For a try: places of the session that have ended, and whose keys are in its way. Its step waits until they are gone.
+    /// For a try: places of the session that have ended, and whose keys are in its way. Its step waits until they are
+    /// gone.
     follows: Vec<PlaceId>,
     /// The request for its step is on its way.
     has_request: bool,
@@ -138,8 +139,8 @@ struct Facts {
     length: usize,
     /// An answer that would have told the length was lost, perhaps because the queue is long. So it counts as long.
     length_is_doubted: bool,
-    /// This place was the session's only one when it was taken, and no deletion or receipt has come since. So a list of the
-    /// past brings back no key that is known to be gone.
+    /// This place was the session's only one when it was taken, and no deletion or receipt has come since. So a list of
+    /// the past brings back no key that is known to be gone.
     arriving: Option<PlaceId>,
     /// An exclusive place has held, and the queue was long whenever a place entered since. So it has kept its kind.
     is_familiar: bool,

@@ -1,5 +1,6 @@
 //! The engines of several sessions against the model of etcd, under a random scheduler that delays, reorders and loses
-//! whatever it can. Requests and replies pass through the real encoding, alone or in batches, and watches through the session's real registry.
+//! whatever it can. Requests and replies pass through the real encoding, alone or in batches, and watches through the
+//! session's real registry.
 //!
 //! # Promises
 //!
@@ -16,8 +17,8 @@
 //!
 //! # What is imitated
 //!
-//! The I/O of a session: its connection, its watch stream, its datagrams, its budget, the renewal of its lease, and the reads by
-//! which it checks the history after a break.
+//! The I/O of a session: its connection, its watch stream, its datagrams, its budget, the renewal of its lease, and the
+//! reads by which it checks the history after a break.
 
 mod etcd;
 pub(super) mod event;

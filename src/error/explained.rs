@@ -1,4 +1,5 @@
-//! Keeps an explanation from standing twice where an error is printed with its causes. tonic prints the `Debug` of a status's cause.
+//! Keeps an explanation from standing twice where an error is printed with its causes. tonic prints the `Debug` of a
+//! status's cause.
 
 use std::error::Error as _;
 use std::fmt;

@@ -2,16 +2,16 @@
 //!
 //! 1. A proxy may answer by itself, with any code and text, also after it has passed the request on. So a code is no
 //!    proof, and neither is a part of a text.
-//! 2. There are three proofs: our own transport has not sent the request; it came after the GOAWAY of HTTP/2; etcd has refused
-//!    it with one of its own whole texts.
+//! 2. There are three proofs: our own transport has not sent the request; it came after the GOAWAY of HTTP/2; etcd has
+//!    refused it with one of its own whole texts.
 
 use std::error::Error as StdError;
 use std::{fmt, io, iter};
 
 use tonic::{Code, Status};
 
-/// What a failed call means for the next one. Whoever forgets the request, or retries a write that does harm twice, also
-/// asks [`is_without_effect`].
+/// What a failed call means for the next one. Whoever forgets the request, or retries a write that does harm twice,
+/// also asks [`is_without_effect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// It took no effect: send it again, elsewhere.
@@ -36,8 +36,8 @@ const DENIED: &str = "etcdserver: permission denied";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
-/// The whole texts with which etcd refuses a request. Their codes do not count: they differ between versions, and etcd's
-/// `grpc-proxy` drops them.
+/// The whole texts with which etcd refuses a request. Their codes do not count: they differ between versions, and
+/// etcd's `grpc-proxy` drops them.
 const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: no leader", Again),
     ("etcdserver: not capable", Again),
@@ -115,7 +115,8 @@ pub(super) fn is_retryable(error: &etcd_client::Error) -> bool {
     }
 }
 
-/// Returns whether a web server has answered, and not that it is in trouble. A client of the user's reports that only in tonic's words.
+/// Returns whether a web server has answered, and not that it is in trouble. A client of the user's reports that only
+/// in tonic's words.
 fn is_lasting_page(status: &Status) -> bool {
     let mut said = ["mapped from HTTP status code ", "response with status: "].into_iter();
     said.find_map(|words| status.message().split_once(words))
@@ -166,8 +167,8 @@ pub(crate) fn was_not_sent(status: &Status) -> bool {
 }
 
 /// The server has not processed the streams above the last one that its GOAWAY names, and h2 reports the GOAWAY only to
-/// those (RFC 9113, 8.7). REFUSED_STREAM should mean the same, but HAProxy also sends it when a connection to its member
-/// ends before the reply (haproxy #3414).
+/// those (RFC 9113, 8.7). REFUSED_STREAM should mean the same, but HAProxy also sends it when a connection to its
+/// member ends before the reply (haproxy #3414).
 fn is_after_goaway(cause: &(dyn StdError + 'static)) -> bool {
     cause.downcast_ref::<h2::Error>().is_some_and(|error| error.is_remote() && error.is_go_away())
 }

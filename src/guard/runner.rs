@@ -75,8 +75,8 @@ impl<'a> Runner<'a> {
         Self { guards, stop: Stop::Never, grace: Duration::ZERO }
     }
 
-    /// Sets the token that tells the work to end, and begins the grace period. The runner cancels it in jeopardy and at a
-    /// loss. Make it a child of the shutdown token: then no work sees the shutdown before its `ending` has fired.
+    /// Sets the token that tells the work to end, and begins the grace period. The runner cancels it in jeopardy and at
+    /// a loss. Make it a child of the shutdown token: then no work sees the shutdown before its `ending` has fired.
     pub(crate) fn ending(mut self, ending: &'a CancellationToken) -> Self {
         self.stop = Stop::Ending(ending);
         self
@@ -93,8 +93,8 @@ impl<'a> Runner<'a> {
         self
     }
 
-    /// Runs `work`. When this returns, the work is dropped and its `ending` has fired. Call the user's closure inside of
-    /// `work`, so that the rules cover that call, too.
+    /// Runs `work`. When this returns, the work is dropped and its `ending` has fired. Call the user's closure inside
+    /// of `work`, so that the rules cover that call, too.
     pub(crate) async fn run<F: Future>(&self, work: F) -> WorkEnd<F::Output> {
         let ending = if let Stop::Ending(ending) = self.stop { Some(ending) } else { None };
         let _ending = ending.map(|ending| ending.clone().drop_guard());
@@ -238,7 +238,8 @@ pub(crate) fn any_ended(guards: &[Guard]) -> impl Future<Output = ()> + Send + u
     any(guards.iter().map(|guard| Box::pin(guard.ended())).collect())
 }
 
-/// Runs `future` unless `watched` completes first. This is no `select!`, which polls nothing once the budget is used up.
+/// Runs `future` unless `watched` completes first. This is no `select!`, which polls nothing once the budget is used
+/// up.
 async fn unless<F: Future + Unpin>(watched: impl Future<Output = ()>, future: F) -> Option<F::Output> {
     match select(pin!(unconstrained(watched)), future).await {
         Either::Left(_) => None,

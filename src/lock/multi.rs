@@ -1,7 +1,7 @@
 //! Several mutexes at once, without deadlock.
 //!
-//! A call only ever holds the first so many of its names. So whoever is in its way either has all locks, or is held up at
-//! a later name. That is why no calls wait in a circle, and why one of several tries succeeds.
+//! A call only ever holds the first so many of its names. So whoever is in its way either has all locks, or is held up
+//! at a later name. That is why no calls wait in a circle, and why one of several tries succeeds.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -78,13 +78,13 @@ impl Session {
     /// Locks the mutexes with all these names. The order of the names does not matter, and a name that occurs twice is
     /// locked once.
     ///
-    /// Everybody waits for them one after the other, in the order of their names. So there is no deadlock between callers
-    /// that lock in this way only. While you wait for one lock, you hold those before it. If one of these is lost, all
-    /// are released, and the call starts again.
+    /// Everybody waits for them one after the other, in the order of their names. So there is no deadlock between
+    /// callers that lock in this way only. While you wait for one lock, you hold those before it. If one of these is
+    /// lost, all are released, and the call starts again.
     ///
-    /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it asks for all others in one
-    /// transaction. If one of them is taken, it takes those before that one, and waits. If other keys lie further down below
-    /// one of the names, it takes them all one by one.
+    /// Up to 65 free names take two round trips to etcd: when the call has the first lock, it asks for all others in
+    /// one transaction. If one of them is taken, it takes those before that one, and waits. If other keys lie further
+    /// down below one of the names, it takes them all one by one.
     ///
     /// # Errors
     ///
@@ -111,8 +111,8 @@ impl Session {
 
     /// Locks the mutexes with all these names if all are free. Otherwise returns `None`.
     ///
-    /// If several calls want the same free names at once, one of them gets them. Until `None` is returned, the first of the
-    /// names can be locked for a moment. Others that try meanwhile, or a moment later, find them locked.
+    /// If several calls want the same free names at once, one of them gets them. Until `None` is returned, the first of
+    /// the names can be locked for a moment. Others that try meanwhile, or a moment later, find them locked.
     ///
     /// # Errors
     ///
@@ -129,13 +129,13 @@ impl Session {
     /// Locks the mutexes with all these names, and waits for at most `limit` in total. Returns `None` if they were not
     /// free in time.
     ///
-    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to answer. So
-    /// even with a limit of zero you get locks that are free.
+    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to
+    /// answer. So even with a limit of zero you get locks that are free.
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error. If nobody was in the
-    /// way, and the limit is too short for the requests of so many locks, you get [`Error::Etcd`].
+    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error. If nobody was in
+    /// the way, and the limit is too short for the requests of so many locks, you get [`Error::Etcd`].
     ///
     /// # Cancel safety
     ///
@@ -274,7 +274,8 @@ impl WaitForAll {
 impl Gathered {
     /// Locks the mutexes in their order.
     async fn complete(&mut self, mutexes: &[Mutex], wait: WaitForAll) -> Result<Option<MultiGuard>> {
-        // Up to here, names are locked one by one. The first always is, so of two calls with the same names only one tries the others.
+        // Up to here, names are locked one by one. The first always is, so of two calls with the same names only one
+        // tries the others.
         let mut singly_until = 1;
         // How many names to try next.
         let mut width = CONCURRENT_TRIES;

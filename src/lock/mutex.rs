@@ -17,9 +17,8 @@ use crate::session::Session;
 /// mutex again while you hold it, use [`reentrant`](Self::reentrant).
 ///
 /// If this process crashes or loses its connection, others get the lock after the session's
-/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a crash.
-/// To refuse writes that a paused holder sends too late, see
-/// [fencing](crate::guide::fencing).
+/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a
+/// crash. To refuse writes that a paused holder sends too late, see [fencing](crate::guide::fencing).
 ///
 /// Go's `concurrency.Mutex`, `etcdctl lock`, and readers and writers of an [`RwLock`](crate::RwLock) with the same name
 /// wait in the same queue.
@@ -104,8 +103,9 @@ impl Mutex {
 
     /// Locks the mutex, and waits for at most `limit`. Returns `None` if it was not free in time.
     ///
-    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to answer. So
-    /// with a limit of zero you still get a free lock. `cargo run --example try_lock_for` compares the three ways to lock.
+    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to
+    /// answer. So with a limit of zero you still get a free lock. `cargo run --example try_lock_for` compares the three
+    /// ways to lock.
     ///
     /// # Errors
     ///

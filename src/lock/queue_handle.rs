@@ -29,8 +29,8 @@ use crate::telemetry::warn_of_repeated_namespace;
 /// The time that etcd has to answer a call with a time limit, even if the limit is shorter.
 pub(crate) const LEAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a candidate of an election waits: it may exchange its place for one at the back, to let a leader's successor pass.
-/// `election::give_way::Candidacy` implements it, in a layer above this one. The waiters of locks have none.
+/// How a candidate of an election waits: it may exchange its place for one at the back, to let a leader's successor
+/// pass. `election::give_way::Candidacy` implements it, in a layer above this one. The waiters of locks have none.
 pub(crate) trait Campaign: Send + Sync {
     /// Returns when the claim is granted. May be dropped at any time, and called again.
     fn hold<'a>(

@@ -179,8 +179,8 @@ impl ReentrantMutex {
 
     /// Locks the mutex, and waits for at most `limit`. Returns `None` if it was not free in time.
     ///
-    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to answer. So
-    /// with a limit of zero you still get a free lock.
+    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to
+    /// answer. So with a limit of zero you still get a free lock.
     ///
     /// # Errors
     ///

@@ -17,14 +17,13 @@ use crate::session::Session;
 /// the next writer get the lock at once.
 ///
 /// You cannot turn a read lock into a write lock, because two readers that try it would wait for each other. Release
-/// it, and lock again. The lock is not re-entrant either: `read` under your own write lock waits for ever, and so does a
-/// second `read` while a writer waits. [The guide](crate::guide::locks#read-write-locks) says what to do instead.
+/// it, and lock again. The lock is not re-entrant either: `read` under your own write lock waits for ever, and so does
+/// a second `read` while a writer waits. [The guide](crate::guide::locks#read-write-locks) says what to do instead.
 ///
 /// If this process crashes or loses its connection, others get the lock after the session's
-/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a crash.
-/// To refuse writes that a paused holder sends too late, see
-/// [fencing](crate::guide::fencing). A paused reader can read data that the next writer has already changed; reads from
-/// etcd through [`Guard::txn`] cannot.
+/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a
+/// crash. To refuse writes that a paused holder sends too late, see [fencing](crate::guide::fencing). A paused reader
+/// can read data that the next writer has already changed; reads from etcd through [`Guard::txn`] cannot.
 ///
 /// A [`Mutex`](crate::Mutex) with the same name, Go's `concurrency.Mutex` and `etcdctl lock` wait in the same queue, as
 /// writers.
@@ -135,8 +134,8 @@ impl RwLock {
 
     /// Locks for reading, and waits for at most `limit`. Returns `None` if it was not free in time.
     ///
-    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to answer. So
-    /// with a limit of zero you still get a free lock.
+    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to
+    /// answer. So with a limit of zero you still get a free lock.
     ///
     /// # Errors
     ///

@@ -17,13 +17,13 @@ use crate::session::Session;
 ///
 /// All users of a name must give the same number of permits, otherwise they get [`Error::CapacityMismatch`]. When
 /// nobody uses the semaphore, you can change the number; for a busy one, see
-/// [the guide](crate::guide::locks#changing-the-number-of-permits). Another kind of lock cannot use the name at the same time:
-/// that is [`Error::KindMismatch`]. If `etcdctl lock` or an election uses it, its keys count as all permits.
+/// [the guide](crate::guide::locks#changing-the-number-of-permits). Another kind of lock cannot use the name at the
+/// same time: that is [`Error::KindMismatch`]. If `etcdctl lock` or an election uses it, its keys count as all permits.
 ///
 /// If this process crashes or loses its connection, its permits are free after the session's
-/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a crash.
-/// A paused holder can continue after the TTL, so for a moment more than *n* can be
-/// active. See [fencing](crate::guide::fencing). Several holders are valid at once, so a store must not refuse all
+/// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a
+/// crash. A paused holder can continue after the TTL, so for a moment more than *n* can be active. See
+/// [fencing](crate::guide::fencing). Several holders are valid at once, so a store must not refuse all
 /// [tokens](Guard::token) but the largest.
 ///
 /// Use it for tens of permits, not for thousands: each waiter watches as many keys as there are permits.
@@ -143,8 +143,8 @@ impl Semaphore {
 
     /// Acquires one permit, and waits for at most `limit`. Returns `None` if none was free in time.
     ///
-    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to answer. So
-    /// with a limit of zero you still get a free permit.
+    /// This returns after `limit`, whatever etcd does. If the limit is shorter than a second, etcd has a second to
+    /// answer. So with a limit of zero you still get a free permit.
     ///
     /// # Errors
     ///

@@ -68,7 +68,8 @@ impl<G: Grant> Ticket<G> {
     /// [`Error::Closed`] if the session is closed first. [`Error::Etcd`] if etcd refuses. An outage of etcd is no
     /// error. After an error, the place is lost, and the next call queues again at the back.
     ///
-    /// In a queue of hundreds, [`Error::KindMismatch`] and [`Error::CapacityMismatch`] can come here, and not from `enqueue`.
+    /// In a queue of hundreds, [`Error::KindMismatch`] and [`Error::CapacityMismatch`] can come here, and not from
+    /// `enqueue`.
     ///
     /// # Panics
     ///

@@ -93,8 +93,8 @@ impl Mutex {
         run_if_held(self.try_lock().await?, work).await
     }
 
-    /// Waits for the lock for at most `limit`, and runs `work` under it, as [`with`](Self::with) does. Returns `None` if
-    /// the lock was not free in time: then the work does not run. The limit does not cover the work.
+    /// Waits for the lock for at most `limit`, and runs `work` under it, as [`with`](Self::with) does. Returns `None`
+    /// if the lock was not free in time: then the work does not run. The limit does not cover the work.
     ///
     /// # Examples
     ///

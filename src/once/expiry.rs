@@ -3,9 +3,10 @@
 //! etcd gives every lease its whole TTL again when it restarts or elects a leader. Both begin a new Raft term.
 //!
 //! 1. A record ends with its lease, or when `expires` has passed by the reader's clock.
-//! 2. But while etcd is in the term of the grant, and the lease has more than a few seconds left, the lease is right and the clock
-//!    is wrong.
-//! 3. Records of 0.1.2 name no term. The keys `asked-N` of 0.1.3 have no `expires`, and end with the lease of their slot.
+//! 2. But while etcd is in the term of the grant, and the lease has more than a few seconds left, the lease is right
+//!    and the clock is wrong.
+//! 3. Records of 0.1.2 name no term. The keys `asked-N` of 0.1.3 have no `expires`, and end with the lease of their
+//!    slot.
 
 use std::time::Duration;
 

@@ -3,7 +3,8 @@
 //! 1. A change is a compare-and-swap, so replicas that do not hold the job's lock can make one, too.
 //! 2. The job never depends on a change: it waits a second at most, and goes on after any error.
 //! 3. A task makes the change. So a caller that is dropped leaves no lease without a key.
-//! 4. A new try is the occasion to sweep the job's records, within that second if possible: a short job ends its process.
+//! 4. A new try is the occasion to sweep the job's records, within that second if possible: a short job ends its
+//!    process.
 
 use std::mem::take;
 use std::time::Duration;

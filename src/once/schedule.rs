@@ -1,7 +1,7 @@
 //! A job that is due at certain times.
 //!
-//! 1. A replica takes the slot that is due when it gets the job's lock. The slot may then begin late, but only as long as
-//!    its record would live.
+//! 1. A replica takes the slot that is due when it gets the job's lock. The slot may then begin late, but only as long
+//!    as its record would live.
 //! 2. Each try is recorded under the job's lock before its work begins. So the tries of all replicas count together,
 //!    also those that crash their process.
 
@@ -38,9 +38,9 @@ impl Once {
     /// Runs `work` in one replica for each `period`, until `shutdown` is cancelled. The work gets the time at which it
     /// is due.
     ///
-    /// This is the short form of [`claim_every`](Self::claim_every) and [`Schedule::run`], for work that needs neither a
-    /// token nor `ending`. Such work goes on while renewals fail, until the lock is lost. At shutdown it is dropped after
-    /// the [`grace`](Self::grace) period; if it returns `Ok` before that, the slot is done.
+    /// This is the short form of [`claim_every`](Self::claim_every) and [`Schedule::run`], for work that needs neither
+    /// a token nor `ending`. Such work goes on while renewals fail, until the lock is lost. At shutdown it is dropped
+    /// after the [`grace`](Self::grace) period; if it returns `Ok` before that, the slot is done.
     ///
     /// [The guide](crate::guide::jobs) says when slots are due, and how failed ones are tried again.
     ///
@@ -141,8 +141,9 @@ impl Once {
 
     /// Returns a schedule with one slot at each of `times`, which you can [`run`](Schedule::run). Makes no request.
     ///
-    /// All replicas must give the same times, in ascending order. A time that is out of order is skipped. To make up for
-    /// the last slot that was missed, let the times begin in the past. The last of all is made up for within 7 days.
+    /// All replicas must give the same times, in ascending order. A time that is out of order is skipped. To make up
+    /// for the last slot that was missed, let the times begin in the past. The last of all is made up for within 7
+    /// days.
     ///
     /// If the clock jumps forward and back again, this replica does not return to the times that it has passed.
     ///
@@ -159,7 +160,8 @@ impl Once {
 
 /// The slots of a job that this replica is to run. [`Once::claim_every`] and [`Once::claim_at`] return it.
 ///
-/// Most services need only [`run`](Self::run). [`next`](Self::next) is for callers that run the work in a way of their own.
+/// Most services need only [`run`](Self::run). [`next`](Self::next) is for callers that run the work in a way of their
+/// own.
 #[must_use = "a schedule does nothing until you ask for its next slot"]
 pub struct Schedule<'a> {
     job: Once,
@@ -174,7 +176,8 @@ impl<'a> Schedule<'a> {
         Ok(Self { job: job.clone(), times, settled: None })
     }
 
-    /// Waits until this replica is to run a slot. Returns it with the time at which it is due, or `None` after the last.
+    /// Waits until this replica is to run a slot. Returns it with the time at which it is due, or `None` after the
+    /// last.
     ///
     /// Call [`Slot::done`] if the work succeeds. If you call [`Slot::fail`] or drop the slot, it is
     /// [tried again](crate::guide::jobs).

@@ -73,7 +73,8 @@ impl JobStatus {
         self.last_try.as_ref()
     }
 
-    /// Returns the newest slot of a schedule that was missed, or that had no tries left. It stays when later slots succeed.
+    /// Returns the newest slot of a schedule that was missed, or that had no tries left. It stays when later slots
+    /// succeed.
     #[must_use]
     pub fn given_up(&self) -> Option<SystemTime> {
         self.given_up.map(Into::into)
@@ -110,7 +111,8 @@ impl JobStatus {
         swept: None,
     };
 
-    /// Returns what still counts at `now`. The last success never expires: a job may run less often than its status lasts.
+    /// Returns what still counts at `now`. The last success never expires: a job may run less often than its status
+    /// lasts.
     pub(super) fn at(self, now: Date) -> Self {
         let Self { succeeded, succeeded_before, .. } = self;
         if self.has_expired(now.into()) { Self { succeeded, succeeded_before, ..Self::EMPTY } } else { self }
@@ -220,13 +222,15 @@ impl JobTry {
     }
 
     /// Returns when the try ended. `None` means that it runs, if its [`token`](Self::token) still
-    /// [holds](crate::Viewer::holders) the job's lock. Otherwise its replica has crashed, lost the lock, or dropped the slot.
+    /// [holds](crate::Viewer::holders) the job's lock. Otherwise its replica has crashed, lost the lock, or dropped the
+    /// slot.
     #[must_use]
     pub fn ended(&self) -> Option<SystemTime> {
         self.ended.map(Into::into)
     }
 
-    /// Returns why the try has failed: at most the first 500 bytes. A try that has ended without an error has succeeded.
+    /// Returns why the try has failed: at most the first 500 bytes. A try that has ended without an error has
+    /// succeeded.
     ///
     /// The work has chosen this text. Escape it before you show it in a terminal or on a page.
     #[must_use]

@@ -73,8 +73,8 @@ impl<'a> Times<'a> {
         }
     }
 
-    /// Moves on by one window if the present one has ended at `now`, and returns whether it did. A list can have millions
-    /// of times in the past, so the caller decides when to go on.
+    /// Moves on by one window if the present one has ended at `now`, and returns whether it did. A list can have
+    /// millions of times in the past, so the caller decides when to go on.
     pub(super) fn skip_ended(&mut self, now: SystemTime) -> Result<bool> {
         let Self::At { window, later } = self else { return Ok(false) };
         let Some(ended) = window.filter(|window| window.remaining(now).is_zero()) else { return Ok(false) };

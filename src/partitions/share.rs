@@ -1,5 +1,5 @@
-//! Follows which partitions this replica should have. That is a task of its own, so that work which blocks its thread is
-//! told of a move.
+//! Follows which partitions this replica should have. That is a task of its own, so that work which blocks its thread
+//! is told of a move.
 
 use std::collections::HashMap;
 use std::sync::Arc;

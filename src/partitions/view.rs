@@ -181,8 +181,8 @@ impl Assignment {
 
     /// Returns the replica that holds the partition.
     ///
-    /// `None` if nobody holds it. `None` as well if the holder is no member, for example because somebody has deleted the
-    /// member's key: then [`token`](Self::token) returns the holder's token.
+    /// `None` if nobody holds it. `None` as well if the holder is no member, for example because somebody has deleted
+    /// the member's key: then [`token`](Self::token) returns the holder's token.
     #[must_use]
     pub fn holder(&self) -> Option<&MemberInfo> {
         self.holder.as_ref()

@@ -33,7 +33,8 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
             %error,
             "etcd refuses to revoke a lease: the session asks until it expires"
         );
-        // The caller of `close` expects that the keys are gone when it returns, and an operator may give the permission.
+        // The caller of `close` expects that the keys are gone when it returns, and an operator may give the
+        // permission.
         let mut delays = backoff::delays();
         while requests.revoke(lease.id).await.is_err() {
             sleep(delays.next()).await;

@@ -175,7 +175,8 @@ impl Core {
             last = replace(current, health);
             last != health
         });
-        // Not inside, where a subscriber of these events could not read the health. A new deadline does not end the jeopardy.
+        // Not inside, where a subscriber of these events could not read the health. A new deadline does not end the
+        // jeopardy.
         if discriminant(&last) != discriminant(&health) {
             match health {
                 Health::Jeopardy(_) => telemetry::jeopardy(),

@@ -2,8 +2,8 @@
 //!
 //! The value of a lock's key says where its owner answers, and the hash of a secret: the *seal*. Whoever waits for the
 //! key sends the owner a question. On release, the owner answers with the secret: the *receipt*. It matches the seal
-//! that the waiter has read from etcd, so it proves the release, whatever way it came. If a datagram is lost, the waiter
-//! learns of the release from etcd, as without direct hand-over.
+//! that the waiter has read from etcd, so it proves the release, whatever way it came. If a datagram is lost, the
+//! waiter learns of the release from etcd, as without direct hand-over.
 //!
 //! - [`datagram`] is their form, [`handover`] decides what to answer and whom to tell, [`socket`] sends and receives.
 //! - The [engine](crate::engine) decides whom to ask, and who may answer.

@@ -1,6 +1,7 @@
 //! Runs the session's [`Engine`]: whoever has a call, a reply or an event locks it, reports, and does what it says.
 //!
-//! The driver is no object of its own. It is these methods of [`Core`], and [`Core::report_under`] is the way into all of them.
+//! The driver is no object of its own. It is these methods of [`Core`], and [`Core::report_under`] is the way into all
+//! of them.
 //!
 //! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
@@ -66,8 +67,8 @@ impl Core {
         self.report_under(Some(lease), |running| self.take_place(running, lease, lock_request))
     }
 
-    /// Takes places for the first of these tries, for as many as can be sent at once. They share one transaction. Returns
-    /// none if the lease has ended.
+    /// Takes places for the first of these tries, for as many as can be sent at once. They share one transaction.
+    /// Returns none if the lease has ended.
     pub(super) fn try_together(
         self: &Arc<Self>,
         lease: &Arc<Lease>,
@@ -150,7 +151,8 @@ impl Core {
         self.report_under(Some(&place.lease), |running| {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
         });
-        // This task runs on the caller's thread, when the caller waits. If the caller blocks, the next tick comes first.
+        // This task runs on the caller's thread, when the caller waits. If the caller blocks, the next tick comes
+        // first.
         let core = self.clone();
         self.spawn(async move {
             core.report(RunningEngine::release_given_up);
@@ -226,8 +228,9 @@ impl Core {
         deferred.ended = Some(running);
     }
 
-    /// Returns the engine of a lease that lives, and begins one for its first place. Without a lease, returns the present
-    /// engine. A running engine belongs to this lease: at most one lease lives, and the caller has removed a lost engine.
+    /// Returns the engine of a lease that lives, and begins one for its first place. Without a lease, returns the
+    /// present engine. A running engine belongs to this lease: at most one lease lives, and the caller has removed a
+    /// lost engine.
     fn find_or_begin_engine<'a>(
         &self,
         state: &'a mut DriverState,
@@ -341,7 +344,8 @@ impl Core {
         RunningEngine::new(lease.clone(), Engine::new(config, self.numbers.clone()))
     }
 
-    /// After a panic under the mutex, the engine cannot be trusted, and the session ends. Only this wakes under the mutex.
+    /// After a panic under the mutex, the engine cannot be trusted, and the session ends. Only this wakes under the
+    /// mutex.
     fn driver_state(&self) -> MutexGuard<'_, DriverState> {
         self.driver.state.lock().unwrap_or_else(|poisoned| {
             self.closing.cancel();

@@ -73,8 +73,8 @@ impl Session {
 
     /// Returns a clone of the client that the session uses; both share one connection.
     ///
-    /// If a task blocks its thread right after it has used this client, or has dropped a request without an answer, tokio can
-    /// keep the connection waiting. Wrap the blocking part in tokio's `block_in_place`.
+    /// If a task blocks its thread right after it has used this client, or has dropped a request without an answer,
+    /// tokio can keep the connection waiting. Wrap the blocking part in tokio's `block_in_place`.
     #[must_use]
     pub fn client(&self) -> Client {
         self.core().client.clone()
@@ -100,8 +100,8 @@ impl Session {
     /// The task that renews the lease feeds the channel. If its runtime is stuck, the channel keeps its last value. A
     /// probe on another thread has to ask [`deadline`](Self::deadline) how much time remains.
     ///
-    /// Copy the value, and do not keep its borrow across an `await`: if the health changes meanwhile, the session blocks
-    /// a thread until the borrow ends. That stops the renewals, and can deadlock.
+    /// Copy the value, and do not keep its borrow across an `await`: if the health changes meanwhile, the session
+    /// blocks a thread until the borrow ends. That stops the renewals, and can deadlock.
     ///
     /// `cargo run --example ready` and `cargo run --example service` use it for a readiness probe.
     #[must_use]

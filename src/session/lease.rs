@@ -1,5 +1,5 @@
-//! One lease: its deadline, its session key, and how it ended. A key belongs to the lease under which it was created, not
-//! to the session's newest one.
+//! One lease: its deadline, its session key, and how it ended. A key belongs to the lease under which it was created,
+//! not to the session's newest one.
 
 pub(super) mod dir;
 mod evidence;
@@ -56,8 +56,8 @@ pub(crate) struct Revoker {
     pub(crate) closing: CancellationToken,
 }
 
-/// Returns the id for a new lease. Processes that were forked, or machines that were cloned, would share the state of any
-/// other generator, and so a lease and its locks.
+/// Returns the id for a new lease. Processes that were forked, or machines that were cloned, would share the state of
+/// any other generator, and so a lease and its locks.
 pub(crate) fn random_id() -> i64 {
     let random = getrandom::u64().expect("the system has random numbers");
     (random >> 1).max(1).cast_signed()
@@ -170,8 +170,8 @@ impl Lease {
         self.epoch.over().await;
     }
 
-    /// For each key that was updated, withdrawn or found taken, or whose candidate has left: a revision that it has reached.
-    /// An older state of such a key proves a rewind.
+    /// For each key that was updated, withdrawn or found taken, or whose candidate has left: a revision that it has
+    /// reached. An older state of such a key proves a rewind.
     pub(super) fn changes(&self) -> MutexGuard<'_, HashMap<Key, Revision>> {
         lock(&self.changes)
     }
@@ -184,8 +184,8 @@ impl Lease {
         self.session_key_revision.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// Revokes a lease that the session has given up, and that etcd may still have: after its deadline, or after the history
-    /// was rewound. That waits until its last guard is dropped, whose owner may still believe that it holds.
+    /// Revokes a lease that the session has given up, and that etcd may still have: after its deadline, or after the
+    /// history was rewound. That waits until its last guard is dropped, whose owner may still believe that it holds.
     pub(super) fn revoke_after_guards(&self) {
         if !matches!(self.loss.get(), Some(Loss::Expired | Loss::Refused | Loss::Rewound)) {
             return;

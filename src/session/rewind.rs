@@ -64,8 +64,8 @@ impl Core {
         }
     }
 
-    /// Returns whether the session's own keys are as it left them: none is older than its last change, and the lease has
-    /// no key that the session has deleted.
+    /// Returns whether the session's own keys are as it left them: none is older than its last change, and the lease
+    /// has no key that the session has deleted.
     async fn is_as_it_was(self: &Arc<Self>, lease: &Arc<Lease>) -> Result<bool, CallError> {
         let changes = lease.changes().clone();
         if self.is_older(self.session_key(lease.id).as_bytes(), lease.session_key_revision()).await? {
@@ -93,8 +93,8 @@ impl Core {
         Ok(self.find(key).await?.is_some_and(|found| found.mod_revision() < known))
     }
 
-    /// Returns whether the key of a lock exists although nobody in this session uses it. Somebody may use its number for
-    /// a moment while the key is read. So two reads must find the same key.
+    /// Returns whether the key of a lock exists although nobody in this session uses it. Somebody may use its number
+    /// for a moment while the key is read. So two reads must find the same key.
     async fn is_revived(&self, key: &[u8], lease: i64) -> Result<bool, CallError> {
         let is_of_lock =
             |found: &KeyValue| Value::parse(found.value()).is_some_and(|value| value.identity == *self.identity);

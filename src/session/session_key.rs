@@ -3,7 +3,8 @@
 //! 1. Every request that creates a key demands that this key has the mod revision that the session knows. So a write
 //!    of the session key voids all such requests that are still on their way.
 //! 2. The [`Lease`] keeps that revision. The engine has a copy, and the driver passes the newer one to the other side.
-//! 3. The value of the key is the identity of the session. The key is deleted with the lease, so the session watches it.
+//! 3. The value of the key is the identity of the session. The key is deleted with the lease, so the session watches
+//!    it.
 
 use std::sync::{Arc, Weak};
 
@@ -49,8 +50,8 @@ impl Core {
         (self.session_key(lease), &self.session_key_value, PutOptions::new().with_lease(lease))
     }
 
-    /// Tells the session's connections, and those of `renewing`, that the lease was alive at the revision `seen`. So they can
-    /// recognise this store at another address.
+    /// Tells the session's connections, and those of `renewing`, that the lease was alive at the revision `seen`. So
+    /// they can recognise this store at another address.
     pub(super) fn remember_lease(&self, renewing: &Requests, lease: &Lease, seen: Revision) {
         for transport in [&renewing.transport, &self.transport].into_iter().flatten() {
             let key = self.session_key(lease.id).into();
@@ -66,8 +67,8 @@ impl Core {
 }
 
 impl Lease {
-    /// Accounts for a write of the session key at the revision `written`. The session knew the revision `known` when it sent
-    /// the request. A reply without a revision, which is 0, proves nothing.
+    /// Accounts for a write of the session key at the revision `written`. The session knew the revision `known` when it
+    /// sent the request. A reply without a revision, which is 0, proves nothing.
     pub(super) fn session_key_rewritten(&self, known: Revision, written: Revision) {
         if written != 0 && rewrite_proves_rewind(known, written) {
             self.mark_rewound();

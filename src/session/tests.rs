@@ -52,8 +52,9 @@ impl Wake for Panics {
     }
 }
 
-/// Lets `subscriber` hear this thread. While a process has only one subscriber, `tracing` asks the thread that first reaches an
-/// event whether anybody wants it, and remembers the answer. That may be another test's thread. So this keeps a second one.
+/// Lets `subscriber` hear this thread. While a process has only one subscriber, `tracing` asks the thread that first
+/// reaches an event whether anybody wants it, and remembers the answer. That may be another test's thread. So this
+/// keeps a second one.
 fn listen(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
     static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
     LazyLock::force(&SECOND);

@@ -39,7 +39,8 @@ fn command(binary: &Path) -> Command {
         tried.is_ok_and(|status| status.success())
     });
     let mut command = if *SETPRIV {
-        // The signal is asked for after the fork. The shell, which is replaced by etcd, looks whether we are still there.
+        // The signal is asked for after the fork. The shell, which is replaced by etcd, looks whether we are still
+        // there.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", "sh", "-c", r#"[ "$PPID" = "$0" ] && exec "$@""#]);
         command.arg(std::process::id().to_string()).arg(binary);

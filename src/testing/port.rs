@@ -2,8 +2,8 @@
 //!
 //! 1. A port belongs to the process that has bound the UDP port with the same number. This does not hinder the server,
 //!    and ends with the process.
-//! 2. The ports are below the range that the system uses for outgoing connections. Otherwise a client that reconnects to
-//!    a dead server could get that server's port, connect to itself, and keep the server from restarting.
+//! 2. The ports are below the range that the system uses for outgoing connections. Otherwise a client that reconnects
+//!    to a dead server could get that server's port, connect to itself, and keep the server from restarting.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};

@@ -55,8 +55,8 @@ struct Found {
     _tending: Arc<AbortOnDropHandle<()>>,
 }
 
-/// A search that found nobody. Requests share its error until the next one may begin: while etcd is away, thousands of them
-/// would otherwise keep it, and the name servers, busy.
+/// A search that found nobody. Requests share its error until the next one may begin: while etcd is away, thousands of
+/// them would otherwise keep it, and the name servers, busy.
 #[derive(Clone)]
 struct Failed {
     status: Status,
@@ -94,7 +94,8 @@ impl Links {
             tokio::select! {
                 // Only the overdue kinds wait. Otherwise silent watches would stop fenced writes, too.
                 () = old.health.until_fit_for(kind) => {}
-                // If another member wins, the crate sends its request again. A write of the user's would have an unknown outcome, so it waits for the search.
+                // If another member wins, the crate sends its request again. A write of the user's would have an
+                // unknown outcome, so it waits for the search.
                 () = old.health.until_only_silent(), if origin == Origin::Crate => {}
             }
             Some(old)
@@ -129,8 +130,8 @@ impl Links {
         current.insert(Current { endpoints, outcome, old: weak }).clone()
     }
 
-    /// Searches in a task of its own, because a caller with a short limit gives up before the search ends. The last search has
-    /// failed for the `earlier` reason, if it has.
+    /// Searches in a task of its own, because a caller with a short limit gives up before the search ends. The last
+    /// search has failed for the `earlier` reason, if it has.
     fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Found>>, earlier: Option<Status>) -> SearchOutcome {
         let route = self.0.route.clone();
         let links = Arc::downgrade(&self.0);
@@ -156,8 +157,8 @@ impl Links {
         async move { search.await.unwrap_or_else(ended) }.boxed().shared()
     }
 
-    /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A search that
-    /// finds another link ends this task.
+    /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A
+    /// search that finds another link ends this task.
     async fn supervise(links: Weak<SharedLinks>, link: &Link) {
         while !link.health.is_over() {
             link.health.until_overdue().await;

@@ -11,12 +11,13 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time that a member has for an answer.
 pub(super) const SILENCE_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// A member is asked alone for this long, then the next one as well. A member that was late once usually answers within this time, which saves a dial.
+/// A member is asked alone for this long, then the next one as well. A member that was late once usually answers within
+/// this time, which saves a dial.
 pub(super) const HEAD_START: Duration = Duration::from_millis(150);
 
 /// The one pace of an outage: between two dials, two health checks, or two searches.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A login that takes longer counts as lost without another reason. etcd reports a lost proposal after 7 s, but nothing limits
-/// how long it needs for the passwords of a fleet.
+/// A login that takes longer counts as lost without another reason. etcd reports a lost proposal after 7 s, but nothing
+/// limits how long it needs for the passwords of a fleet.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);

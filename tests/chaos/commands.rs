@@ -113,8 +113,8 @@ impl Program {
     }
 }
 
-/// Under `etcdctl` the script goes on after the loss of the lock. So it counts as a hold only if its key still stands when the
-/// command has ended, and only from the beginning to the end of that.
+/// Under `etcdctl` the script goes on after the loss of the lock. So it counts as a hold only if its key still stands
+/// when the command has ended, and only from the beginning to the end of that.
 async fn turn(stage: &Stage, program: Program, name: &str, ask: u64) -> Option<()> {
     let endpoints = stage.etcd.endpoints().join(",");
     let clock = format!("cut -d ' ' -f 1 {CLOCK}");

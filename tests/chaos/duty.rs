@@ -1,6 +1,7 @@
 //! An election among sessions that connect by themselves, over ways on which a member can half work.
 //!
-//! The terms are short, so that every candidate soon has to take over and to resign. `check/duty.rs` demands that somebody leads.
+//! The terms are short, so that every candidate soon has to take over and to resign. `check/duty.rs` demands that
+//! somebody leads.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,10 +6,9 @@
 //! The cluster has three members. Members, workers
 //! and their connections are killed, paused, cut and slowed down, and the database is full for a while. One worker
 //! reaches the cluster through etcd's own `grpc-proxy`, another one through its `gateway`, and a third through proxies
-//! that sometimes answer by themselves. Each worker also has a session that connects by itself, to members that can half work.
-//! All events are
-//! recorded in one history, and a checker reads it afterwards. It also demands that every kind of request has
-//! succeeded now and then, since a kind that always fails breaks no other promise.
+//! that sometimes answer by themselves. Each worker also has a session that connects by itself, to members that can
+//! half work. All events are recorded in one history, and a checker reads it afterwards. It also demands that every
+//! kind of request has succeeded now and then, since a kind that always fails breaks no other promise.
 //!
 //! | variable | meaning |
 //! |---|---|
@@ -22,8 +21,9 @@
 //!
 //! `cargo test --test chaos -- --check FILE` checks a history again.
 //!
-//! A proxy of the test delays and cuts connections. `tc netem` would need a kernel module that many machines do not have.
-//! Restored snapshots and deleted data are no faults here, since the checker reads one history: `tests/faults/restored_often.rs` has them.
+//! A proxy of the test delays and cuts connections. `tc netem` would need a kernel module that many machines do not
+//! have. Restored snapshots and deleted data are no faults here, since the checker reads one history:
+//! `tests/faults/restored_often.rs` has them.
 
 mod check;
 mod commands;

@@ -15,7 +15,8 @@ use crate::worker::Worker;
 
 const COUNT: u32 = 16;
 
-/// Takes part, with breaks. When all is to finish it stays for three TTLs more, and says whether shares are even by then.
+/// Takes part, with breaks. When all is to finish it stays for three TTLs more, and says whether shares are even by
+/// then.
 pub(crate) async fn shares(worker: Arc<Worker>, mut rng: Rng) {
     let mut lasts = false;
     while !lasts {

@@ -34,7 +34,8 @@ pub(crate) const GATED: usize = SLOTS - 2;
 /// The slot whose workers reach each member through a proxy that can answer by itself.
 pub(crate) const MESHED: usize = SLOTS - 3;
 
-/// The slots whose workers have a lease directory, in which `tenure reap --follow` ends the leases of those that were killed.
+/// The slots whose workers have a lease directory, in which `tenure reap --follow` ends the leases of those that were
+/// killed.
 const REAPED: [usize; 2] = [0, GATED];
 
 pub(crate) struct Stage {

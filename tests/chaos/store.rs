@@ -30,7 +30,8 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
-    /// Whether it is this worker's: a lock's value names its identity, and a candidate's begins with its number, or is its identity.
+    /// Whether it is this worker's: a lock's value names its identity, and a candidate's begins with its number, or is
+    /// its identity.
     pub(crate) fn is_of(&self, process: u32) -> bool {
         let number = process.to_string();
         self.value.contains(&format!("\"worker-{number}\""))

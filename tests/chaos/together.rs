@@ -25,7 +25,8 @@ pub(crate) async fn together(worker: Arc<Worker>, mut rng: Rng) {
             _ => How::Dropped { millis: rng.u64(..200) },
         };
         if let Some(guards) = ask(&worker, &names[..rng.usize(2..4)], how).await {
-            // Not at the end of the run: a few slow holders in a row would use up the time in which all must be answered.
+            // Not at the end of the run: a few slow holders in a row would use up the time in which all must be
+            // answered.
             let is_slow = rng.u32(..8) == 0 && !worker.finish.is_cancelled();
             let longest = if is_slow { 1_000 } else { 30 };
             let (times, nap) = (rng.u32(1..4), millis(rng.u64(..longest)));

@@ -1,5 +1,5 @@
-//! What others have written to etcd reaches no terminal and no log as it is: it could clear the screen, or show one name
-//! as another.
+//! What others have written to etcd reaches no terminal and no log as it is: it could clear the screen, or show one
+//! name as another.
 
 use std::process::{Output, Stdio};
 use std::sync::Arc;

@@ -9,7 +9,8 @@ use crate::cli::output;
 use crate::common::TestResult;
 use crate::common::tools::{self, TENURE};
 
-/// A gRPC message with a header, and with 120 as both the id and the TTL of the lease: kine ignores the id that is asked for.
+/// A gRPC message with a header, and with 120 as both the id and the TTL of the lease: kine ignores the id that is
+/// asked for.
 const GRANTED: &[u8] = &[0, 0, 0, 0, 6, 0x0a, 0, 0x10, 120, 0x18, 120];
 
 /// A gRPC message with a header of revision 2.

@@ -295,8 +295,8 @@ async fn the_command_takes_a_password_from_file_environment_and_flag() -> TestRe
     .await
 }
 
-/// To log in is the first thing that a command asks of etcd, and a third of them ask the frozen member. Which member is asked
-/// next is random, so very few commands meet the same one until their time is over.
+/// To log in is the first thing that a command asks of etcd, and a third of them ask the frozen member. Which member is
+/// asked next is random, so very few commands meet the same one until their time is over.
 #[tokio::test]
 async fn commands_log_in_and_read_with_one_of_three_members_frozen() -> TestResult {
     with_role_on(Etcd::cluster(3), async |world, _| {

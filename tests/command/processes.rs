@@ -385,7 +385,8 @@ async fn kill_after_bounds_the_command_itself() -> TestResult {
     .await
 }
 
-/// Two locks are two calls of `tenure`. Neither the end of one command nor that of the outer `tenure` hits the wrong one.
+/// Two locks are two calls of `tenure`. Neither the end of one command nor that of the outer `tenure` hits the wrong
+/// one.
 #[tokio::test]
 async fn each_tenure_ends_the_processes_of_its_own_command() -> TestResult {
     on_etcd(async |world: &World| {

@@ -1,4 +1,5 @@
-//! The command shows what is in etcd: keys without a lease, values that are no text, pools, priorities, and whom it waits for.
+//! The command shows what is in etcd: keys without a lease, values that are no text, pools, priorities, and whom it
+//! waits for.
 
 use std::process::Stdio;
 

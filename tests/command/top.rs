@@ -89,8 +89,8 @@ impl Terminal {
                     end => panic!("waited in vain, {what}: {end:?}\n{}", self.text()),
                 }
             }
-            // A frame ends with `\x1b[?25l`, which hides the cursor. What the shell prints before the first frame ends with
-            // its line: the frame would hide it.
+            // A frame ends with `\x1b[?25l`, which hides the cursor. What the shell prints before the first frame ends
+            // with its line: the frame would hide it.
             let ends = |byte: &u8| matches!(byte, b'l' | b'\n');
             let end = self.unread.iter().position(ends).map_or(self.unread.len(), |end| end + 1);
             let frame: Vec<u8> = self.unread.drain(..end).collect();

@@ -1,5 +1,5 @@
-//! A proxy that understands gRPC, as the sidecar of a service mesh does. When a test says so, it answers by itself, or plays a
-//! member that serves only some kinds of request.
+//! A proxy that understands gRPC, as the sidecar of a service mesh does. When a test says so, it answers by itself, or
+//! plays a member that serves only some kinds of request.
 #![allow(dead_code, reason = "each of its users needs a part of it")]
 
 use std::future::ready;
@@ -37,7 +37,8 @@ const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 /// gRPC puts five bytes before each message.
 const PREFIX: usize = 5;
 
-/// A session hedges a read that has no answer after 300 ms, as happens on a busy machine. The first can arrive late, too.
+/// A session hedges a read that has no answer after 300 ms, as happens on a busy machine. The first can arrive late,
+/// too.
 const HEDGE_AFTER: Duration = Duration::from_millis(200);
 
 /// What Envoy 1.40 answers if its member goes away, before or after it has got the request.

@@ -51,8 +51,8 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// A TTL that no test outlives, where no lease is to be renewed or to expire meanwhile.
 pub(crate) const LONG: Duration = Duration::from_secs(120);
 
-/// Whether this run is to be short: then what is repeated or random gets a smaller number of tries. `scripts/test --full`
-/// asks for a long one.
+/// Whether this run is to be short: then what is repeated or random gets a smaller number of tries.
+/// `scripts/test --full` asks for a long one.
 pub(crate) fn short() -> bool {
     std::env::var_os("TENURE_FULL").is_none()
 }
@@ -353,8 +353,8 @@ pub(crate) async fn enable_auth(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Disables authentication when all sessions have ended. Before 3.4.28 and 3.5.10, etcd refuses old tokens from then on, and
-/// a session could not revoke its lease.
+/// Disables authentication when all sessions have ended. Before 3.4.28 and 3.5.10, etcd refuses old tokens from then
+/// on, and a session could not revoke its lease.
 pub(crate) async fn disable_auth(world: &World) -> TestResult {
     let options = tenure::connect_options().with_user("root", "root");
     let mut root = Client::connect(world.etcd.endpoints(), Some(options)).await?;
@@ -460,7 +460,8 @@ impl<F: Future> ByHand<F> {
         self.poll(usize::MAX, Drops::AtOnce).await
     }
 
-    /// Polls until it waits in a queue, which then has so many keys. That it is quiet does not prove it: etcd may be slow.
+    /// Polls until it waits in a queue, which then has so many keys. That it is quiet does not prove it: etcd may be
+    /// slow.
     pub(crate) async fn poll_until_queued(&mut self, world: &World, prefix: &str, keys: usize) {
         let queued = async {
             loop {

@@ -177,7 +177,8 @@ pub(crate) async fn cluster(members: usize) -> testing::Result<(Arc<Etcd>, Vec<V
                 let (links, cluster, owners) = (links.clone(), cluster.clone(), owners.clone());
                 async move {
                     let from = owners.of(source.port(), &cluster).await;
-                    // Of one that is not known, the link from the member to itself, which is cut with all that lead there.
+                    // Of one that is not known, the link from the member to itself, which is cut with all that lead
+                    // there.
                     links[from.unwrap_or(to)][to].clone()
                 }
             };

@@ -63,8 +63,8 @@ pub(crate) async fn wipe(etcd: &Etcd) -> TestResult {
     start(etcd).await
 }
 
-/// Fails unless `loss` is what a session may report after [`wipe`]. The lease is gone, too, and a busy etcd can take more than
-/// half a second to show why. `tests/timing/rewind.rs` demands the exact reason.
+/// Fails unless `loss` is what a session may report after [`wipe`]. The lease is gone, too, and a busy etcd can take
+/// more than half a second to show why. `tests/timing/rewind.rs` demands the exact reason.
 #[track_caller]
 pub(crate) fn assert_wiped(loss: Loss) {
     assert!(matches!(loss, Loss::Rewound | Loss::Revoked), "{loss:?}");

@@ -9,7 +9,8 @@ use tokio::process::Command;
 
 pub(crate) const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
 
-/// For servers that a test starts by itself, as `testing::Etcd` has them: neither a busy disk nor a login holds them up.
+/// For servers that a test starts by itself, as `testing::Etcd` has them: neither a busy disk nor a login holds them
+/// up.
 pub(crate) const QUICK: [&str; 2] = ["--unsafe-no-fsync", "--bcrypt-cost=4"];
 
 /// A program without the variables that whoever runs the tests has set for an etcd of their own.

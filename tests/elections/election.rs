@@ -477,8 +477,8 @@ async fn work_that_returns_gives_the_office_up_and_stands_again_at_the_back() ->
     .await
 }
 
-/// The lease takes both keys at once, and the waiter may hear of the leader's key first. Some versions of etcd do not tell a
-/// candidate that this key was on its own lease.
+/// The lease takes both keys at once, and the waiter may hear of the leader's key first. Some versions of etcd do not
+/// tell a candidate that this key was on its own lease.
 #[tokio::test]
 async fn a_candidate_does_not_lead_under_a_lease_that_took_its_key_too() -> TestResult {
     on_etcd(async |world: &World| {

@@ -1,5 +1,5 @@
-//! What a service does with `run` and `try_run`: work that fails, ends or panics, and what the rest of the service sees of
-//! it and can do about it.
+//! What a service does with `run` and `try_run`: work that fails, ends or panics, and what the rest of the service sees
+//! of it and can do about it.
 
 use std::convert::Infallible;
 use std::io;

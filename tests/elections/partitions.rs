@@ -209,8 +209,8 @@ async fn a_replica_that_lost_its_lease_writes_nothing_and_takes_part_again() -> 
     .await
 }
 
-/// Whoever stops may take a while to end its work. It stays in the group meanwhile, so that a fleet with another number of
-/// partitions, or under another name, can wait for the end of all work.
+/// Whoever stops may take a while to end its work. It stays in the group meanwhile, so that a fleet with another number
+/// of partitions, or under another name, can wait for the end of all work.
 #[tokio::test]
 async fn a_replica_stays_in_the_group_until_its_work_has_ended() -> TestResult {
     on_work(async |world, work| {

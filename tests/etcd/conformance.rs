@@ -224,8 +224,8 @@ impl Op {
         Some((key, if *prev { options.with_prev_key() } else { options }))
     }
 
-    /// etcd ends with a panic when a transaction deletes a range without an end, and then has a put that is to keep the value
-    /// or the lease of a key which was there.
+    /// etcd ends with a panic when a transaction deletes a range without an end, and then has a put that is to keep the
+    /// value or the lease of a key which was there.
     fn without_crash<'a>(&self, mut others: impl Iterator<Item = &'a Self>) -> Self {
         let is_endless = |op: &Self| matches!(op, Self::Delete { span: Span::From(_) | Span::All, .. });
         match *self {

@@ -1,5 +1,5 @@
-//! What a client does and says when its member fails, and that it stays if moving does not help. `timing/half_working.rs` has the
-//! table of all that can fail.
+//! What a client does and says when its member fails, and that it stays if moving does not help.
+//! `timing/half_working.rs` has the table of all that can fail.
 
 use std::time::Duration;
 
@@ -113,7 +113,8 @@ async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
     Ok(())
 }
 
-/// A connection is pinged after 5 s of silence, as after a restart of etcd. If it ended, all answers on their way would be lost.
+/// A connection is pinged after 5 s of silence, as after a restart of etcd. If it ended, all answers on their way would
+/// be lost.
 #[tokio::test]
 #[ignore = "long"]
 async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {

@@ -444,7 +444,8 @@ async fn a_subscriber_may_ask_for_the_health_when_it_changes() -> Result<()> {
     Ok(())
 }
 
-/// A paused clock runs ahead while its runtime waits for another thread. So the tests of one program must not wait for each other.
+/// A paused clock runs ahead while its runtime waits for another thread. So the tests of one program must not wait for
+/// each other.
 #[tokio::test(start_paused = true)]
 async fn sessions_that_open_in_another_test_cost_no_time() -> Result<()> {
     let other_test = Builder::new_current_thread().enable_all().start_paused(true).build().expect("a runtime");
@@ -468,7 +469,8 @@ async fn sessions_that_open_in_another_test_cost_no_time() -> Result<()> {
 /// The longest delay between two tries, and some time for the requests that follow.
 const ONE_RETRY: Duration = Duration::from_millis(2_100);
 
-/// The delays grow during an outage. They do not apply once etcd answers, even if it says that the watch must start anew.
+/// The delays grow during an outage. They do not apply once etcd answers, even if it says that the watch must start
+/// anew.
 #[tokio::test(start_paused = true)]
 async fn an_observer_catches_up_with_its_first_try_after_an_outage_and_a_compaction() -> Result<()> {
     let etcd = FakeEtcd::new();
@@ -496,7 +498,8 @@ async fn an_observer_catches_up_with_its_first_try_after_an_outage_and_a_compact
     Ok(())
 }
 
-/// The session opens its watch stream once more when it notices the restore. The delays of the outage do not apply to that.
+/// The session opens its watch stream once more when it notices the restore. The delays of the outage do not apply to
+/// that.
 #[tokio::test(start_paused = true)]
 async fn a_waiter_is_served_by_its_first_try_after_an_outage_and_a_restore() -> Result<()> {
     let etcd = FakeEtcd::new();

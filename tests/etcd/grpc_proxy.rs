@@ -126,8 +126,8 @@ async fn a_hold_outlives_its_ttl() -> TestResult {
     .await
 }
 
-/// If the proxy gets no answer to its own renewal for 6 s, it answers with the seconds that remain. After a restart of the proxy,
-/// that is the first reply of a stream.
+/// If the proxy gets no answer to its own renewal for 6 s, it answers with the seconds that remain. After a restart of
+/// the proxy, that is the first reply of a stream.
 #[tokio::test]
 #[ignore = "long"]
 async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult {

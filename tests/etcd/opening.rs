@@ -94,7 +94,8 @@ async fn hundreds_of_sessions_open_at_once_on_one_connection() -> TestResult {
     .await
 }
 
-/// Services are often started before their etcd. The member is stopped for longer than an opening without patience waits.
+/// Services are often started before their etcd. The member is stopped for longer than an opening without patience
+/// waits.
 #[tokio::test]
 async fn a_patient_opening_waits_until_etcd_is_up() -> TestResult {
     on_etcd(async |world: &World| {

@@ -158,8 +158,8 @@ async fn a_write_whose_reply_haproxy_has_lost_is_not_sent_again() -> TestResult 
     Ok(session.close().await?)
 }
 
-/// If the pauses grew, each would last a second or more from the eighth on. The quickest of several rounds counts, because
-/// the machine may be busy.
+/// If the pauses grew, each would last a second or more from the eighth on. The quickest of several rounds counts,
+/// because the machine may be busy.
 #[tokio::test]
 async fn a_stream_that_nginx_cuts_while_it_is_idle_is_opened_again_at_once() -> TestResult {
     if Nginx.is_missing() {

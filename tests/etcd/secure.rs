@@ -151,7 +151,8 @@ impl Secure {
             }
             Err(error @ Error::Etcd { .. }) => {
                 assert_eq!(output.status.code(), Some(69), "{said}");
-                // A connection that is closed before its reason has arrived could also be that of an etcd that restarts.
+                // A connection that is closed before its reason has arrived could also be that of an etcd that
+                // restarts.
                 let has_no_reason = error.to_string().contains("closed the connection");
                 assert!(!error.is_transient() || has_no_reason, "{error:?}");
                 Ok(Err([error.to_string(), said]))

@@ -97,7 +97,8 @@ async fn a_wrong_file_is_named_with_what_it_holds() -> TestResult {
     Ok(())
 }
 
-/// A secret store hands its files over like this. The command reads its files for every connection, and a pipe has its content once.
+/// A secret store hands its files over like this. The command reads its files for every connection, and a pipe has its
+/// content once.
 #[tokio::test]
 async fn certificates_and_keys_can_come_from_pipes() -> TestResult {
     let etcd = Secure::start("127.0.0.1", &["--client-cert-auth", "--trusted-ca-file=ca.pem"], |_| ()).await?;

@@ -93,8 +93,9 @@ fn drops(world: &World) -> Vec<Drops> {
     if short() { vec![DROPS[usize::from(world.is_fake())]] } else { DROPS.into() }
 }
 
-/// Each way with each time to drop it, for three that share a session, where a hold is handed on in memory, and for three
-/// with sessions of their own. A short run does half of this on the real etcd, and the other half on the one in memory.
+/// Each way with each time to drop it, for three that share a session, where a hold is handed on in memory, and for
+/// three with sessions of their own. A short run does half of this on the real etcd, and the other half on the one in
+/// memory.
 async fn cases<W: Copy>(world: &World, ways: &[W]) -> TestResult<Vec<([Session; 3], W, Drops)>> {
     let sessions = [shared(world).await?, common::sessions(world).await?];
     let mut cases = Vec::new();

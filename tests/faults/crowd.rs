@@ -7,8 +7,8 @@ use tenure::Health;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// All of them ask at once when their session's watches are back. Neither their session nor any other may lose its lease
-/// over that.
+/// All of them ask at once when their session's watches are back. Neither their session nor any other may lose its
+/// lease over that.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long, and measures time"]
 async fn a_crowd_survives_a_frozen_etcd_and_is_served_in_turn() -> TestResult {

@@ -1,4 +1,5 @@
-//! Calls return although etcd does not: those with a time limit within it, those that give something up at the deadline.
+//! Calls return although etcd does not: those with a time limit within it, those that give something up at the
+//! deadline.
 
 use std::time::Duration;
 

@@ -568,7 +568,8 @@ async fn a_ticket_whose_lease_was_revoked_says_so() -> TestResult {
     .await
 }
 
-/// After its restart, etcd gives the lost lease a whole TTL again. Only the owner of a guard may still believe that it holds.
+/// After its restart, etcd gives the lost lease a whole TTL again. Only the owner of a guard may still believe that it
+/// holds.
 #[tokio::test(start_paused = true)]
 async fn only_a_guard_keeps_a_lost_lease() -> TestResult {
     let etcd = FakeEtcd::new();

@@ -68,7 +68,8 @@ async fn a_session_asks_for_no_second_stream_while_the_first_renews_in_time() ->
     while client.get("key", None).await.is_err() {
         refusals_left += 1;
     }
-    // The reads that test the watch stream and their retries take about 35. A stream that is tried again takes them all.
+    // The reads that test the watch stream and their retries take about 35. A stream that is tried again takes them
+    // all.
     assert!(refusals_left >= 150, "{refusals_left} of 200 refusals are left");
     Ok(())
 }

@@ -332,8 +332,8 @@ async fn a_viewer_sees_who_leads_now() -> TestResult {
     Ok(())
 }
 
-/// Others have written so much before the viewer is back that its watch goes on as if nothing had happened. It would show
-/// the old leader for ever: that one's token is the lowest.
+/// Others have written so much before the viewer is back that its watch goes on as if nothing had happened. It would
+/// show the old leader for ever: that one's token is the lowest.
 #[tokio::test]
 async fn a_viewer_notices_a_rewind_though_revisions_have_passed_the_old_ones() -> TestResult {
     on_etcd(async |world: &World| {

@@ -28,7 +28,8 @@ async fn stands(world: &World, guard: &Guard) -> TestResult {
     Ok(())
 }
 
-/// Public report: <https://github.com/etcd-io/etcd/issues/14303>. The snapshot has the holder's key and not the waiter's.
+/// Public report: <https://github.com/etcd-io/etcd/issues/14303>. The snapshot has the holder's key and not the
+/// waiter's.
 #[tokio::test]
 async fn a_waiter_whose_key_a_restore_took_does_not_hold_without_it() -> TestResult {
     on_etcd(async |world: &World| {
@@ -131,8 +132,8 @@ async fn deleted_data_are_a_revocation_if_etcd_is_slow_to_show_the_rewind() -> T
     Ok(())
 }
 
-/// Other sessions write so much before this one has reconnected that revisions are higher than it ever saw. Its own keys
-/// show the rewind: the snapshot is from between `make` and `change`.
+/// Other sessions write so much before this one has reconnected that revisions are higher than it ever saw. Its own
+/// keys show the rewind: the snapshot is from between `make` and `change`.
 async fn an_undone_change_shows_the_rewind<T, U>(
     make: impl AsyncFnOnce(&Session) -> tenure::Result<T>,
     change: impl AsyncFnOnce(&Session, T) -> tenure::Result<U>,

@@ -1,5 +1,5 @@
-//! An operator restores snapshots and deletes data again and again, while everybody locks, campaigns and observes. Fencing
-//! tokens go back with the history, and never within one. Four times, or once in a short run.
+//! An operator restores snapshots and deletes data again and again, while everybody locks, campaigns and observes.
+//! Fencing tokens go back with the history, and never within one. Four times, or once in a short run.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

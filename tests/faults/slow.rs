@@ -68,7 +68,8 @@ async fn answers_may_take_half_of_the_ttl_on_a_new_stream() -> TestResult {
     Ok(())
 }
 
-/// With the default TTL, an outage of four seconds leaves one second. The search for a real etcd can take the other half.
+/// With the default TTL, an outage of four seconds leaves one second. The search for a real etcd can take the other
+/// half.
 #[tokio::test(start_paused = true)]
 async fn a_session_renews_within_half_a_second_after_an_outage() -> TestResult {
     let etcd = FakeEtcd::new();

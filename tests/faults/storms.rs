@@ -1,8 +1,8 @@
 //! Whole sessions under random faults, in virtual time. The simulator runs only engines. This also runs what surrounds
 //! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
-//! 1. Valid holds exclude each other, no waiter fails, and no fenced write is applied twice. Work runs only under a valid
-//!    hold, however it behaves.
+//! 1. Valid holds exclude each other, no waiter fails, and no fenced write is applied twice. Work runs only under a
+//!    valid hold, however it behaves.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
 //! 4. Open sessions that do nothing have only their lease, their session key and its watch.

@@ -429,7 +429,8 @@ async fn a_registration_comes_back_with_its_permission_and_can_be_given_up_witho
         until("the key is back", async || stands().await == Some(session.lease_id())).await;
         permit(world, PermissionType::Read, "theirs/").await?;
         let refused = soon("an answer", registration.withdraw()).await.unwrap_err();
-        // It is tried for one TTL. Newer versions of etcd refuse to renew the lease, too, which ends at about the same time.
+        // It is tried for one TTL. Newer versions of etcd refuse to renew the lease, too, which ends at about the same
+        // time.
         let told = matches!(refused, Error::Etcd { code: PERMISSION_DENIED, .. } | Error::Lost(Loss::Refused));
         assert!(told, "{refused:?}");
         permit(world, PermissionType::Readwrite, "theirs/").await?;

@@ -1,4 +1,5 @@
-//! A session that locks many names at once sends few transactions. No request waits for another, or fails because of it.
+//! A session that locks many names at once sends few transactions. No request waits for another, or fails because of
+//! it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -30,7 +30,8 @@ async fn stand(mutex: &Mutex, count: usize) {
     until("waiters", async || mutex.queue().await.is_ok_and(|queue| queue.len() == count)).await;
 }
 
-/// etcd #11007, #11051: after an outage longer than the TTL, Go's `Campaign` returns without an error and without a key.
+/// etcd #11007, #11051: after an outage longer than the TTL, Go's `Campaign` returns without an error and without a
+/// key.
 #[tokio::test]
 async fn an_election_won_after_a_long_outage_has_a_key() -> TestResult {
     on_etcd(async |world| {

@@ -81,8 +81,8 @@ async fn a_try_for_a_while_gives_its_place_up() -> TestResult {
     .await
 }
 
-/// An operator may delete the key of a waiter just when its turn has come, and before the caller looks. `None` would say that
-/// the time is over.
+/// An operator may delete the key of a waiter just when its turn has come, and before the caller looks. `None` would
+/// say that the time is over.
 #[tokio::test]
 async fn a_try_for_a_while_that_loses_its_turn_queues_again() -> TestResult {
     on_etcd(async |world: &World| {

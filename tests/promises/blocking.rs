@@ -148,7 +148,8 @@ async fn work_that_blocks_hears_of_jeopardy() -> TestResult {
     Ok(())
 }
 
-/// While a call is on its way, requests are collected. The task that sends them must not wait for the first one's thread.
+/// While a call is on its way, requests are collected. The task that sends them must not wait for the first one's
+/// thread.
 #[test]
 fn a_guard_is_released_and_other_names_are_locked_while_its_owner_blocks() -> TestResult {
     let workers = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;

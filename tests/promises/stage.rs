@@ -62,10 +62,11 @@ pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl Asyn
     });
 }
 
-/// Tests a row on a real etcd. Each replica has a runtime with two workers, where nothing else happens. The cell itself runs
-/// on another runtime, so it wakes neither of them.
+/// Tests a row on a real etcd. Each replica has a runtime with two workers, where nothing else happens. The cell itself
+/// runs on another runtime, so it wakes neither of them.
 pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
-    // The cells of the small rows wait for renewals. Those of a large one would only take the processor from each other.
+    // The cells of the small rows wait for renewals. Those of a large one would only take the processor from each
+    // other.
     let cells = Vec::from_iter(columns(exception));
     let side_by_side = if cells.len() > 40 { 4 } else { cells.len() };
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {

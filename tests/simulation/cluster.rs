@@ -55,7 +55,8 @@ pub(crate) enum Fault {
     Loss(u8),
     /// A black hole for this replica only.
     Cut(usize),
-    /// All members together serve one request or new connection at a time, which takes so long. So more requests make it worse.
+    /// All members together serve one request or new connection at a time, which takes so long. So more requests make
+    /// it worse.
     Overloaded(Millis),
     /// Each connection carries so many kB a second in one direction.
     Narrow(Direction, u64),

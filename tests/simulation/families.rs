@@ -486,8 +486,8 @@ fn fleet_logins() {
     });
 }
 
-/// Each member needs the time `work` to check the password of its share of the replicas once. All are back soon after etcd has
-/// checked `logins` for each of them.
+/// Each member needs the time `work` to check the password of its share of the replicas once. All are back soon after
+/// etcd has checked `logins` for each of them.
 fn logging_in(plan: &mut Plan, replicas: u64, work: Millis, logins: f64) -> &mut Plan {
     plan.replicas = replicas as usize;
     plan.service.load = Load::Idle;
@@ -501,7 +501,8 @@ fn logging_in(plan: &mut Plan, replicas: u64, work: Millis, logins: f64) -> &mut
     plan.at_most(Recovery, until_back).at_most(Open, until_back).at_most(FailedOpens, 0)
 }
 
-/// Does the same for a fleet. The work lies on both sides of each limit: 5 s for a call, 7 s in etcd, and 10 s for a lease.
+/// Does the same for a fleet. The work lies on both sides of each limit: 5 s for a call, 7 s in etcd, and 10 s for a
+/// lease.
 fn fleet_logging_in(plan: &mut Plan, logins: f64) -> &mut Plan {
     let work = fastrand::choice([4_000, 6_000, 8_000, 12_000, 30_000]).unwrap();
     logging_in(plan, FLEET as u64, work, logins)

@@ -1,7 +1,7 @@
 //! Simulates the whole library, with tonic and h2, against one or three members of etcd, on tokio's paused clock.
 //!
-//! Each test is a [family](families) of faults, and a seed chooses the details. Each seed has a process of its own, so that no
-//! static carries anything over, in Tenure or in tokio. `--nocapture` shows the figures.
+//! Each test is a [family](families) of faults, and a seed chooses the details. Each seed has a process of its own, so
+//! that no static carries anything over, in Tenure or in tokio. `--nocapture` shows the figures.
 //!
 //! | variable | meaning |
 //! |---|---|

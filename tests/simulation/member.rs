@@ -32,7 +32,8 @@ const REQUEST_TIMEOUT: Millis = 7_000;
 /// After this time, a caller may have given up, and the same request is no copy any more.
 const COPY_THRESHOLD: Millis = 4_000;
 
-/// Go lets the checks of passwords take turns. So logins that begin together end together, and other requests wait a round.
+/// Go lets the checks of passwords take turns. So logins that begin together end together, and other requests wait a
+/// round.
 const TURNS_OF_A_LOGIN: u64 = 10;
 
 const STALE_TOKEN: &str = "etcdserver: invalid auth token";

@@ -1,7 +1,8 @@
 //! Stands in for the two functions of the C library by which chance enters a run.
 //!
-//! `getrandom` seeds every `HashMap`, the order of `select!`, and the ids of leases. `clock_gettime` is behind the `Instant`
-//! and `SystemTime` of the standard library, which h2 and the values of keys use. Other threads get the real functions.
+//! `getrandom` seeds every `HashMap`, the order of `select!`, and the ids of leases. `clock_gettime` is behind the
+//! `Instant` and `SystemTime` of the standard library, which h2 and the values of keys use. Other threads get the real
+//! functions.
 #![allow(unsafe_code, reason = "the functions have the names and signatures of the C library")]
 
 use std::cell::Cell;

@@ -1,7 +1,7 @@
 //! A member that serves only some kinds of request stops nobody who knows another way to etcd.
 //!
-//! The ways are proxies in front of one etcd. With `TENURE_COMPARE=1`, the table also has rows for `etcdctl lock`, which are only
-//! counted.
+//! The ways are proxies in front of one etcd. With `TENURE_COMPARE=1`, the table also has rows for `etcdctl lock`,
+//! which are only counted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

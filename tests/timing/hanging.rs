@@ -32,8 +32,8 @@ async fn sessions_open_with_one_of_three_members_frozen() -> TestResult {
     .await
 }
 
-/// A member that hangs does not use up the time of a call that has a limit: others are asked. Every third session has chosen
-/// this one. Each is asked more than it sends at once.
+/// A member that hangs does not use up the time of a call that has a limit: others are asked. Every third session has
+/// chosen this one. Each is asked more than it sends at once.
 #[tokio::test]
 #[ignore = "measures time"]
 async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> TestResult {

@@ -43,7 +43,8 @@ async fn a_large_fleet_settles_soon_and_a_newcomer_gets_its_share() -> TestResul
         // Ten times what a busy machine takes. The guide has the figures of an optimised build.
         assert!(settled < LIMIT / 2 && joined < LIMIT / 2, "{settled:?}, {joined:?}");
         // Its share has 90 or 91. One of the others may move too, if it was asked for by what was seen a moment before.
-        // Each costs two requests. To let go is a delete, or a transaction if the answer to the first one came too late.
+        // Each costs two requests. To let go is a delete, or a transaction if the answer to the first one came too
+        // late.
         assert!(requests.txns + requests.writes < 2 * 110, "{requests:?}");
         for replica in &replicas {
             replica.shutdown.cancel();

@@ -87,7 +87,8 @@ pub(crate) struct Common {
         global = true
     )]
     pub(crate) namespace: String,
-    /// Keep a locked file for the lease in this directory, so that `tenure reap` or a restart ends the lease after a crash.
+    /// Keep a locked file for the lease in this directory, so that `tenure reap` or a restart ends the lease after a
+    /// crash.
     #[arg(long, env = "TENURE_LEASE_DIR", value_name = "DIR", global = true)]
     pub(crate) lease_dir: Option<PathBuf>,
     #[arg(skip)]
@@ -101,17 +102,17 @@ pub(crate) enum Action {
     /// Waits until NAME is free, first come, first served. Processes that use the crate `tenure`, Go's `concurrency` or
     /// `etcdctl lock` wait in the same queue. Then it runs CMD. Without CMD it holds the lock until Ctrl-C.
     ///
-    /// CMD can use the terminal, and `tenure` forwards signals to it. If CMD ends by itself, the lock is released at once,
-    /// even if CMD left processes in the background. If CMD is told to end, or a signal ends it, its processes are told, too,
-    /// and the lock is held until they have ended: see --kill-after. The processes of CMD are its descendants, except
-    /// daemons, which have called `setsid`. A program under `su -c` is no daemon, and ends with CMD.
-    /// On other systems than Linux, they are its process group.
+    /// CMD can use the terminal, and `tenure` forwards signals to it. If CMD ends by itself, the lock is released at
+    /// once, even if CMD left processes in the background. If CMD is told to end, or a signal ends it, its processes
+    /// are told, too, and the lock is held until they have ended: see --kill-after. The processes of CMD are its
+    /// descendants, except daemons, which have called `setsid`. A program under `su -c` is no daemon, and ends with
+    /// CMD. On other systems than Linux, they are its process group.
     ///
     /// Ctrl-Z stops CMD and `tenure`, which then cannot renew the lease. `tenure` prints how many seconds you have to
     /// continue them, for example with `fg`. After that, CMD is killed.
     ///
-    /// If the lease cannot be renewed, the processes get SIGTERM a quarter of the TTL before the deadline, and SIGKILL half
-    /// a second before it. So they have ended before the next holder starts. This also holds if `tenure` itself is
+    /// If the lease cannot be renewed, the processes get SIGTERM a quarter of the TTL before the deadline, and SIGKILL
+    /// half a second before it. So they have ended before the next holder starts. This also holds if `tenure` itself is
     /// killed or stopped: a second process watches over them, and on Linux the kernel kills CMD with its parent.
     ///
     /// Three cases are out of reach: daemons, processes of another user unless `tenure` runs as root, and a machine
@@ -125,11 +126,12 @@ pub(crate) enum Action {
     Elect(Elect),
     /// Run a command on one machine for each slot, such as each hour
     ///
-    /// For jobs that cron starts on several machines at once. One of them runs CMD. The others wait until CMD has ended, and
-    /// return 0 without running it. If CMD fails, is told to end, or its machine crashes, the next one runs it.
+    /// For jobs that cron starts on several machines at once. One of them runs CMD. The others wait until CMD has
+    /// ended, and return 0 without running it. If CMD fails, is told to end, or its machine crashes, the next one runs
+    /// it.
     ///
-    /// With --every it needs no cron, and runs until a signal ends it. It makes up for the last slot that was missed, so a
-    /// new job runs at once. All machines together try a slot five times.
+    /// With --every it needs no cron, and runs until a signal ends it. It makes up for the last slot that was missed,
+    /// so a new job runs at once. All machines together try a slot five times.
     ///
     /// CMD runs under the lock JOB, as with `lock`.
     #[command(after_help = ONCE_EXAMPLES, after_long_help = ONCE_EXAMPLES)]
@@ -143,8 +145,8 @@ pub(crate) enum Action {
     },
     /// Be a member of a group while a command runs, or until Ctrl-C
     ///
-    /// Everyone can see the members: `tenure members GROUP`. If `tenure` is killed, the member is gone after --ttl or when its
-    /// lease is reaped, and CMD continues.
+    /// Everyone can see the members: `tenure members GROUP`. If `tenure` is killed, the member is gone after --ttl or
+    /// when its lease is reaped, and CMD continues.
     Join(Join),
     /// List the members of a group, in the order of joining
     Members {
@@ -165,16 +167,16 @@ pub(crate) enum Action {
     Ls(Scope),
     /// Show who holds a name and who waits for it, in order
     ///
-    /// Prints for each its identity, fencing token, lease, the time left on the lease, the kind of lock, and how long ago it
-    /// queued (by its own clock; elections and other clients do not record this). A star marks the holders.
+    /// Prints for each its identity, fencing token, lease, the time left on the lease, the kind of lock, and how long
+    /// ago it queued (by its own clock; elections and other clients do not record this). A star marks the holders.
     Show {
         /// The name of the lock or election.
         name: String,
     },
     /// Show names, holders and waiters live
     ///
-    /// It only reads, so a role with read access to the prefix is enough. With read access to `~session/` it can also show
-    /// the identities of candidates. If etcd cannot be reached, it says so and continues when etcd is back.
+    /// It only reads, so a role with read access to the prefix is enough. With read access to `~session/` it can also
+    /// show the identities of candidates. If etcd cannot be reached, it says so and continues when etcd is back.
     ///
     /// etcd sends it every write below the prefix. If other data is stored beside the locks, give a prefix.
     ///
@@ -183,9 +185,9 @@ pub(crate) enum Action {
     Top(Top),
     /// Show names, holders and waiters in a browser, and serve them as metrics
     ///
-    /// The page follows etcd live. /metrics is for Prometheus, /api/queues and /api/queues/NAME print the JSON of `ls` and
-    /// `show`, /api/groups/NAME that of `members` and `partitions`, and /healthz says whether etcd answers. The command
-    /// only reads: a role that may read the names suffices.
+    /// The page follows etcd live. /metrics is for Prometheus, /api/queues and /api/queues/NAME print the JSON of `ls`
+    /// and `show`, /api/groups/NAME that of `members` and `partitions`, and /healthz says whether etcd answers. The
+    /// command only reads: a role that may read the names suffices.
     ///
     /// etcd sends it every write below the prefix. If other data is stored beside the locks, give a prefix.
     ///
@@ -194,9 +196,9 @@ pub(crate) enum Action {
     Serve(Serve),
     /// Ask holders to release a lock, or end a hold by force
     ///
-    /// Sends a request to the present holders, and waits until they have released the lock. Ctrl-C withdraws the request.
-    /// `tenure lock` prints who asks and why; with `--on-revocation term` it also releases. Go programs and `etcdctl` do not
-    /// see the request.
+    /// Sends a request to the present holders, and waits until they have released the lock. Ctrl-C withdraws the
+    /// request. `tenure lock` prints who asks and why; with `--on-revocation term` it also releases. Go programs and
+    /// `etcdctl` do not see the request.
     ///
     /// With --force it ends the hold with that token at once. A command under `tenure lock` is killed; a command under
     /// `etcdctl lock` continues while the next holder works.
@@ -204,9 +206,9 @@ pub(crate) enum Action {
     Revoke(Revoke),
     /// End the leases of processes that have crashed, so that nobody waits for their TTL
     ///
-    /// A process with a lease directory keeps a file locked there, and the kernel unlocks it when the process has ended.
-    /// This command revokes the leases of such files, prints whose they were, and removes the files. A process that is only
-    /// stopped keeps its lease, and a copy of a file ends none.
+    /// A process with a lease directory keeps a file locked there, and the kernel unlocks it when the process has
+    /// ended. This command revokes the leases of such files, prints whose they were, and removes the files. A process
+    /// that is only stopped keeps its lease, and a copy of a file ends none.
     ///
     /// Run it on the same machine. In etcd it needs the write permissions of those processes.
     #[command(after_help = REAP_EXAMPLES, after_long_help = REAP_EXAMPLES)]
@@ -338,7 +340,8 @@ pub(crate) struct Elect {
     /// Lead for this long before handing over, and wait for this long before taking over [default: three TTLs].
     #[arg(long, value_name = "DURATION", requires = "priority", value_parser = duration)]
     pub(crate) min_term: Option<Duration>,
-    /// Campaign again after each term, and wait for etcd however long it is unavailable. For a sidecar, which has no CMD.
+    /// Campaign again after each term, and wait for etcd however long it is unavailable. For a sidecar, which has no
+    /// CMD.
     #[arg(long, conflicts_with_all = ["command", "now", "timeout"])]
     pub(crate) stay: bool,
     #[command(flatten)]

@@ -1,7 +1,7 @@
 //! The variables of `etcdctl` that have no flag here.
 //!
-//! People use one environment for both tools, and it says whom to talk to and how. So each variable is honoured, or named
-//! in a message. That includes those that `etcdctl` gets in the future.
+//! People use one environment for both tools, and it says whom to talk to and how. So each variable is honoured, or
+//! named in a message. That includes those that `etcdctl` gets in the future.
 
 use std::env;
 use std::time::Duration;
@@ -76,7 +76,8 @@ impl Variables {
     }
 }
 
-/// Returns a message for each variable that is set and has no effect. It has no value in it, because that may be secret.
+/// Returns a message for each variable that is set and has no effect. It has no value in it, because that may be
+/// secret.
 pub(crate) fn ignored(command: &Command) -> Vec<String> {
     let has_flag = |name: &str| command.get_arguments().any(|flag| flag.get_env().is_some_and(|its| its == name));
     let is_known = |name: &str| has_flag(name) || HONOURED.contains(&name) || HARMLESS.contains(&name);

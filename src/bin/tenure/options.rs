@@ -12,7 +12,8 @@ pub(crate) struct Scope {
     /// Only names that begin with this.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// List every key that would block a lock, also if nobody waits. Use it if no other data is stored below the prefix.
+    /// List every key that would block a lock, also if nobody waits. Use it if no other data is stored below the
+    /// prefix.
     #[arg(long)]
     pub(crate) all: bool,
 }
@@ -37,7 +38,8 @@ pub(crate) struct HoldOptions {
     /// The identity that others see in the queue [default: HOST:PID].
     #[arg(long)]
     pub(crate) identity: Option<String>,
-    /// If the lease cannot be renewed: what to do a quarter of the TTL before the deadline. SIGKILL follows in any case.
+    /// If the lease cannot be renewed: what to do a quarter of the TTL before the deadline. SIGKILL follows in any
+    /// case.
     #[arg(long, value_enum, default_value_t = OnJeopardy::Term)]
     pub(crate) on_jeopardy: OnJeopardy,
     /// What to do if somebody asks to release the lock with `tenure revoke`.

@@ -3,8 +3,8 @@
 //! Other clients write names, identities and values, and a terminal obeys control characters in them. So everything is
 //! escaped here. A parser still reads from the JSON exactly what etcd has.
 //!
-//! An output that nobody reads holds up no lock and no signal: a result is a future that can be dropped, and an event or a
-//! message waits for a second at most.
+//! An output that nobody reads holds up no lock and no signal: a result is a future that can be dropped, and an event
+//! or a message waits for a second at most.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Write as _};
@@ -45,7 +45,8 @@ impl Output {
         write(self.render(text, object).into_bytes()).await
     }
 
-    /// Prints one line on standard output, for a caller that has more to do. If nobody reads it soon, it is written later.
+    /// Prints one line on standard output, for a caller that has more to do. If nobody reads it soon, it is written
+    /// later.
     pub(crate) async fn event(self, text: impl fmt::Display, object: &Value) -> Result<(), Failure> {
         timeout(OUTPUT_TIMEOUT, self.line(text, object)).await.unwrap_or(Ok(()))
     }

@@ -1,7 +1,8 @@
 //! Writes to standard error, without waiting long for a reader that has stalled.
 //!
-//! A thread writes the lines. The caller waits for it, so that they are in order with the output of the command, and are
-//! written before this process stops or ends. If one line takes too long, later ones are queued and nobody waits for them.
+//! A thread writes the lines. The caller waits for it, so that they are in order with the output of the command, and
+//! are written before this process stops or ends. If one line takes too long, later ones are queued and nobody waits
+//! for them.
 
 use std::collections::VecDeque;
 use std::io::{self, Write as _};

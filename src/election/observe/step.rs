@@ -64,8 +64,8 @@ pub(super) fn step(mut state: ObserverState, event: Event) -> (Option<Observatio
 
 impl ObserverState {
     /// The revision from which a watch continues, if something of this history is known: the last one seen, which is
-    /// ignored. If the next one was compacted, some versions of etcd do not report a deletion there, and no error either
-    /// (etcd #18089).
+    /// ignored. If the next one was compacted, some versions of etcd do not report a deletion there, and no error
+    /// either (etcd #18089).
     pub(super) fn resume(&self) -> Option<i64> {
         (self.reported.is_some() && self.revision != 0).then_some(self.revision)
     }

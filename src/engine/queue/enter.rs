@@ -1,12 +1,13 @@
 //! How a place gets its key.
 //!
 //! 1. One request creates the key and lists the older ones. If these leave room, the place holds at once.
-//! 2. A try waits for nobody else. It creates its key only on the condition that nobody has come since it saw room. If others
-//!    come every time, it enters like everybody else, and leaves if there is no room. The condition only saves a write.
-//!    The try holds by its list, as in 1, because it may have seen the room in a history that was rewound since.
+//! 2. A try waits for nobody else. It creates its key only on the condition that nobody has come since it saw room. If
+//!    others come every time, it enters like everybody else, and leaves if there is no room. The condition only saves a
+//!    write. The try holds by its list, as in 1, because it may have seen the room in a history that was rewound since.
 //! 3. The oldest key that states its kind decides which kinds may use the name. Younger ones prove nothing, because
 //!    whoever is turned away has a key for a moment, too.
-//! 4. A key that the session is deleting turns no try away. If only such keys are in its way, the try enters after them.
+//! 4. A key that the session is deleting turns no try away. If only such keys are in its way, the try enters after
+//!    them.
 
 use std::sync::Arc;
 
@@ -225,7 +226,8 @@ impl Queue {
         self.end(context, id, end);
     }
 
-    /// Returns whether somebody else is in the way of a try. A key of the session without a place was deleted after the list.
+    /// Returns whether somebody else is in the way of a try. A key of the session without a place was deleted after the
+    /// list.
     fn is_taken(&self, id: PlaceId, keys: &[Listed]) -> bool {
         let is_leaving = |key: &Key| {
             key.starts_with(&self.own[Lane::of(key)]) && matches!(self.stage_of(key), Some(Stage::Ended) | None)

@@ -183,8 +183,8 @@ impl Queue {
     }
 
     pub(in crate::engine) fn interrupted(&mut self, context: &mut Context) {
-        // The length proves nothing. It keeps the waiters of a long queue from listing all keys at the same moment. A list
-        // that is given up here was not slow, and casts no doubt on it.
+        // The length proves nothing. It keeps the waiters of a long queue from listing all keys at the same moment. A
+        // list that is given up here was not slow, and casts no doubt on it.
         let Facts { length, length_is_doubted, .. } = self.facts;
         while let Some(&id) = self.requests.keys().next_back() {
             self.conclude(context, id, Reply::Failed(Failure::Unknown));

@@ -1,8 +1,8 @@
 //! The one way out of a queue: for a release, a caller who gives up, a try that fails and a place that is refused.
 //!
 //! 1. A place waits for the reply to its last request before it leaves. The reply tells whether there is a key.
-//! 2. If a request that creates the key may still be on its way, the deletion also rewrites the session key. If etcd refuses
-//!    that, the key is deleted at once, and again later with the rewrite.
+//! 2. If a request that creates the key may still be on its way, the deletion also rewrites the session key. If etcd
+//!    refuses that, the key is deleted at once, and again later with the rewrite.
 //! 3. A key is used again only if no request for it can be on its way. A rewrite is not enough for that, because a
 //!    rewind can bring the old one back.
 

@@ -9,10 +9,11 @@
 //! 2. When a part leaves room, the place lists the next larger one, and at last all keys. By then it is near the front,
 //!    so the hand-offs pace these lists.
 //! 3. A part only adds keys to the line. It completes nothing, so no place holds by a part.
-//! 4. A *probe* reads single keys, where a short queue would be listed again. It removes only keys that it has asked for.
-//! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next read.
-//!    So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then reads only
-//!    the older keys. For the same reason it probes, however short the queue seems.
+//! 4. A *probe* reads single keys, where a short queue would be listed again. It removes only keys that it has asked
+//!    for.
+//! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next
+//!    read. So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then
+//!    reads only the older keys. For the same reason it probes, however short the queue seems.
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
@@ -70,8 +71,8 @@ impl Queue {
         }
     }
 
-    /// Returns whether a list of the past has the key that the session created at that revision. If not, the list may be
-    /// from a history that was rewound, and has grown beyond that revision again.
+    /// Returns whether a list of the past has the key that the session created at that revision. If not, the list may
+    /// be from a history that was rewound, and has grown beyond that revision again.
     pub(super) fn shows_own_key(&self, Listing { at, keys, .. }: &Listing) -> bool {
         keys.iter().any(|listed| listed.created == *at && self.owners.contains_key(&listed.key))
     }
@@ -101,8 +102,8 @@ impl Queue {
         Outlook::Unknown
     }
 
-    /// Returns the keys that a place waits for, the newest first. A part removes no key from the line. So until all keys
-    /// are listed, a key counts only if it was seen after the place entered.
+    /// Returns the keys that a place waits for, the newest first. A part removes no key from the line. So until all
+    /// keys are listed, a key counts only if it was seen after the place entered.
     pub(super) fn older_keys(&self, first @ (created, id): (Revision, PlaceId)) -> impl Iterator<Item = &Listed> {
         let rule = self.places[&id].rule;
         let is_listed = self.is_listed(first);

@@ -1,7 +1,7 @@
 //! Keeps the callers of a session in their order through an outage.
 //!
-//! 1. etcd applies requests that travel together in any order. So waiters that an outage has delayed enter one after the
-//!    other, and later ones wait for them. Readers that follow each other enter together.
+//! 1. etcd applies requests that travel together in any order. So waiters that an outage has delayed enter one after
+//!    the other, and later ones wait for them. Readers that follow each other enter together.
 //! 2. That takes [`MOST_ROUND_TRIPS`]. If more have been delayed, neighbours enter together, too.
 //! 3. Without an outage, nobody waits for the request of another.
 

@@ -9,7 +9,8 @@ use super::{Context, PendingRead, Queue, Sent};
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 use crate::engine::retry_tokens::RetryKind;
 
-/// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK_INTERVAL): after 0.3, 0.6, 1.2 and 2.4 s.
+/// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK_INTERVAL): after 0.3,
+/// 0.6, 1.2 and 2.4 s.
 const TICKS_UNTIL_HEDGE: [u32; 4] = [6, 12, 24, 48];
 
 impl Queue {
@@ -31,7 +32,8 @@ impl Queue {
         }
     }
 
-    /// Returns whether the read for the waiters will need another hedge. Its time stands still while one waits for a retry token.
+    /// Returns whether the read for the waiters will need another hedge. Its time stands still while one waits for a
+    /// retry token.
     pub(super) fn has_read_to_hedge(&self) -> bool {
         let has_hedges_left = |read: PendingRead| TICKS_UNTIL_HEDGE.iter().any(|ticks| read.ticks < *ticks);
         self.waits.read.is_some_and(|read| has_hedges_left(read) && !self.overdue.contains(&read.request))
@@ -67,7 +69,8 @@ impl Queue {
         context.outputs.push(Output::Send(Arc::new(hedge)));
     }
 
-    /// Acquires a token for the next request of a place if its last one has failed. Returns whether the request may be sent.
+    /// Acquires a token for the next request of a place if its last one has failed. Returns whether the request may be
+    /// sent.
     pub(super) fn acquire_retry(&self, context: &mut Context, id: PlaceId) -> bool {
         self.places[&id].failures == 0 || self.try_acquire(context, RetryKind::Retry)
     }

@@ -123,8 +123,8 @@ impl Queue {
 
     /// Returns whether the key of a place has outlived the keys before it. Two things must be true:
     ///
-    /// 1. The lease lives. If a deleted key may have been on the session's lease, the lease may have ended with it. Then
-    ///    a reply of that revision or a later one must have shown a key of the session. A watch cannot prove this,
+    /// 1. The lease lives. If a deleted key may have been on the session's lease, the lease may have ended with it.
+    ///    Then a reply of that revision or a later one must have shown a key of the session. A watch cannot prove this,
     ///    because watches have no order among each other.
     /// 2. A reply has shown the key after the others were gone, or a watch would have told of its deletion.
     ///

@@ -71,9 +71,9 @@ impl Schedule<'_> {
     /// - **If the work returns `Ok`**, `run` records the slot as done.
     /// - **If the work returns an `Err` or panics**, `run` logs that, and the slot is tried again.
     /// - **At shutdown, or if renewals fail**, [`ending`](ScheduledSlot::ending) fires. `run` drops the work after the
-    ///   [`grace`](crate::Once::grace) period, and at the deadline at the latest. The slot is tried again, whatever the work
-    ///   returns from then on. A try that the shutdown has interrupted does not count. Only work that cancels `shutdown`
-    ///   itself, and returns `Ok` at once, is done.
+    ///   [`grace`](crate::Once::grace) period, and at the deadline at the latest. The slot is tried again, whatever the
+    ///   work returns from then on. A try that the shutdown has interrupted does not count. Only work that cancels
+    ///   `shutdown` itself, and returns `Ok` at once, is done.
     /// - **If the job's lock is lost**, `run` drops the work at once, and the slot is tried again.
     ///
     /// # Examples
@@ -104,8 +104,8 @@ impl Schedule<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`next`](Self::next), and [`Error::Etcd`] if etcd refuses the record of a slot. Neither failed work nor a
-    /// lost lock ends the schedule.
+    /// Those of [`next`](Self::next), and [`Error::Etcd`] if etcd refuses the record of a slot. Neither failed work nor
+    /// a lost lock ends the schedule.
     ///
     /// # Cancel safety
     ///

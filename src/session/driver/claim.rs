@@ -1,7 +1,7 @@
 //! One call of `lock`, `read`, `acquire` or `campaign`, until it has a guard or gives up.
 //!
-//! A claim has one place at a time. If that is lost, it takes a new one at the back. Its spans, warnings and metrics are
-//! recorded here, in the caller's future.
+//! A claim has one place at a time. If that is lost, it takes a new one at the back. Its spans, warnings and metrics
+//! are recorded here, in the caller's future.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -117,7 +117,8 @@ impl Claim {
     }
 
     /// Does the same, and fails after `limit`. A member may hang, so it hedges its request. The first hedge goes after
-    /// half of the time that is left, and each further one after a quarter. No pause exceeds that share of a call's limit.
+    /// half of the time that is left, and each further one after a quarter. No pause exceeds that share of a call's
+    /// limit.
     pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
         let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
         let mut share = 2;
@@ -204,7 +205,8 @@ impl Claim {
         Ok(())
     }
 
-    /// The whole queue waits until somebody deletes a key without a lease. Lists without values do not tell every lease.
+    /// The whole queue waits until somebody deletes a key without a lease. Lists without values do not tell every
+    /// lease.
     fn warn_of(&self, (key, created): (Key, Revision)) {
         let core = self.session.core().clone();
         let name = self.lock_request.name.clone();

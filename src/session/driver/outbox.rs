@@ -1,7 +1,8 @@
 //! Collects the requests that a busy session makes at the same moment, so that they can share a transaction.
 //!
 //! No request waits for an answer, a timer or a certain thread. If the session has no call on its way, a request goes
-//! at once. Otherwise it lets the tasks run that are ready: one reply often wakes many of them, and each makes its next request.
+//! at once. Otherwise it lets the tasks run that are ready: one reply often wakes many of them, and each makes its next
+//! request.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -26,7 +27,8 @@ impl Core {
         drop(collected);
         if is_first {
             self.spawn(self.clone().send_collected());
-            // This puts it behind the tasks that are ready. After `yield_now`, it would wait for a thread that may be blocked.
+            // This puts it behind the tasks that are ready. After `yield_now`, it would wait for a thread that may be
+            // blocked.
             share_woken_task();
         }
     }

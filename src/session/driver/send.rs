@@ -142,8 +142,8 @@ impl Core {
     }
 }
 
-/// Keeps the error for the caller of a place. Gives the lease up if etcd has refused for one TTL to delete its key, which
-/// would block its queue for ever.
+/// Keeps the error for the caller of a place. Gives the lease up if etcd has refused for one TTL to delete its key,
+/// which would block its queue for ever.
 fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: Error) {
     let mut status = place.status();
     if status.ended.is_none() {

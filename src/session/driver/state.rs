@@ -59,7 +59,8 @@ pub(crate) struct RunningEngine {
     pub(crate) engine: Engine,
     pub(crate) views: HashMap<PlaceId, Arc<PlaceView>>,
     pub(crate) questions: HashMap<Key, Question>,
-    /// Waiters whose callers have just given up, by their names. New calls can take them over until a task releases them.
+    /// Waiters whose callers have just given up, by their names. New calls can take them over until a task releases
+    /// them.
     pub(crate) given_up: HashMap<Box<str>, VecDeque<Arc<PlaceView>>>,
 }
 

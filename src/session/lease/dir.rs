@@ -1,6 +1,7 @@
 //! The lease directory of a session: it has a locked file for each lease, and the files that dead processes have left.
 //!
-//! 1. While a lease may live, only the end of the process unlocks its file. The file also stays locked while a guard exists.
+//! 1. While a lease may live, only the end of the process unlocks its file. The file also stays locked while a guard
+//!    exists.
 //! 2. After the session has opened, a failure here costs only speed: a lease without a file expires as any other does.
 
 use std::io;
@@ -104,7 +105,8 @@ impl LeaseDir {
         tokio::join!(self.revoke_dead(&requests), self.discard_expired(&requests));
     }
 
-    /// Closes the files of this process whose leases have expired. Otherwise each session that is not closed would cost a descriptor.
+    /// Closes the files of this process whose leases have expired. Otherwise each session that is not closed would cost
+    /// a descriptor.
     async fn discard_expired(&self, requests: &Requests) {
         for file in left_in(&self.path) {
             let asked = requests.call(requests.client.lease_client().time_to_live(file.lease, None)).await;
@@ -150,8 +152,8 @@ impl LeaseDir {
     }
 }
 
-/// Revokes a lease, and removes its file. If etcd refuses, the file stays for a reaper with more permissions. Once the lease
-/// has expired, etcd refuses nobody.
+/// Revokes a lease, and removes its file. If etcd refuses, the file stays for a reaper with more permissions. Once the
+/// lease has expired, etcd refuses nobody.
 async fn revoke(DeadLease { id, identity }: DeadLease, file: PathBuf, requests: &Requests) -> io::Result<()> {
     requests.revoke(id).await.map_err(io::Error::other)?;
     let identity = &*printable(&identity);

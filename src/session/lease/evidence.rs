@@ -1,9 +1,10 @@
 //! What a file in a lease directory proves. The command includes this file, too, so it uses nothing else of the crate.
 //!
-//! 1. The owner of a lease has a shared lock on its file. It never unlocks: the kernel does, when the last descriptor is
-//!    closed. So whoever gets the exclusive lock knows that no thread of the owner uses the lease any more.
-//! 2. The id of the lease is a hash of a secret in the file, of its device and inode, and of the boot id. No other file has
-//!    this inode while the owner keeps it open. So a copy, or a file that somebody has made up, names no living lease.
+//! 1. The owner of a lease has a shared lock on its file. It never unlocks: the kernel does, when the last descriptor
+//!    is closed. So whoever gets the exclusive lock knows that no thread of the owner uses the lease any more.
+//! 2. The id of the lease is a hash of a secret in the file, of its device and inode, and of the boot id. No other file
+//!    has this inode while the owner keeps it open. So a copy, or a file that somebody has made up, names no living
+//!    lease.
 //! 3. The owner writes the secret after it has locked, and others read it after they have locked. So a file that is not
 //!    locked *yet* names no lease.
 //!
@@ -20,8 +21,8 @@ pub(crate) use system::{open, try_lock, try_lock_shared};
 /// The length of the secret in bytes.
 pub(crate) const SECRET_LENGTH: usize = 33;
 
-/// The pauses before a file that is locked is examined again. A supervisor may start a reaper while a large process, or a
-/// child of it, is still ending.
+/// The pauses before a file that is locked is examined again. A supervisor may start a reaper while a large process, or
+/// a child of it, is still ending.
 pub(crate) const RECHECK_DELAYS: [Duration; 4] =
     [Duration::from_millis(10), Duration::from_millis(50), Duration::from_millis(250), Duration::from_secs(1)];
 
@@ -79,8 +80,8 @@ pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Finds out whether the owner of a file has ended. Removes a file that is not locked and names no lease: a copy, one from
-/// before the machine was booted, or one whose owner never got its lease.
+/// Finds out whether the owner of a file has ended. Removes a file that is not locked and names no lease: a copy, one
+/// from before the machine was booted, or one whose owner never got its lease.
 ///
 /// The lock is not kept. An owner does not come back, and a reaper that cannot reach etcd must not keep out others.
 pub(crate) fn examine(path: &Path) -> io::Result<Finding> {

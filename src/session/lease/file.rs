@@ -2,8 +2,8 @@
 //!
 //! 1. The file is empty until the lease is granted. So a process that crashes again and again while etcd is away leaves
 //!    only files that the next one can remove without etcd.
-//! 2. A file that is filled stays locked until etcd says that its lease is gone, or until the process ends. Work can outlive its
-//!    guard: a runtime that shuts down drops its tasks, and then waits for `spawn_blocking`.
+//! 2. A file that is filled stays locked until etcd says that its lease is gone, or until the process ends. Work can
+//!    outlive its guard: a runtime that shuts down drops its tasks, and then waits for `spawn_blocking`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -83,7 +83,8 @@ impl Drop for LeaseFile {
     }
 }
 
-/// Uses the disk on a thread that may block, and waits for `limit` at most. A disk that hangs must not stop the session.
+/// Uses the disk on a thread that may block, and waits for `limit` at most. A disk that hangs must not stop the
+/// session.
 pub(super) async fn on_disk<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

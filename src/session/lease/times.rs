@@ -10,8 +10,8 @@ pub(crate) fn deadline(sent: Moment, ttl: Duration) -> Moment {
     sent + (ttl - ttl / 50)
 }
 
-/// Returns when a renewal would have been sent that proves as much as etcd's word that the lease lives for the time `stated`, in
-/// answer to a request that was `sent` then.
+/// Returns when a renewal would have been sent that proves as much as etcd's word that the lease lives for the time
+/// `stated`, in answer to a request that was `sent` then.
 pub(crate) fn renewed(sent: Moment, stated: Duration, ttl: Duration) -> Moment {
     sent.before(ttl.saturating_sub(stated))
 }
@@ -21,15 +21,16 @@ pub(crate) fn jeopardy(sent: Moment, ttl: Duration) -> Moment {
     sent + ttl * 2 / 3
 }
 
-/// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy begins, with
-/// time to connect again. If answers are late, more renewals are on their way. Then answers that take half of the TTL cause no jeopardy.
+/// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy
+/// begins, with time to connect again. If answers are late, more renewals are on their way. Then answers that take half
+/// of the TTL cause no jeopardy.
 pub(crate) fn interval(ttl: Duration, answered: bool) -> Duration {
     ttl / if answered { 6 } else { 12 }
 }
 
-/// Returns when another stream is to ask elsewhere, beside so many that are silent, if the last acknowledged renewal was sent
-/// at `sent`. A stream takes further renewals only after its first answer. If that takes half of the TTL, the second stream
-/// keeps the lease. The second one can meet the same member as the first, hence the third.
+/// Returns when another stream is to ask elsewhere, beside so many that are silent, if the last acknowledged renewal
+/// was sent at `sent`. A stream takes further renewals only after its first answer. If that takes half of the TTL, the
+/// second stream keeps the lease. The second one can meet the same member as the first, hence the third.
 pub(crate) fn silence(sent: Moment, ttl: Duration, streams: usize) -> Option<Moment> {
     match streams {
         0 | 1 => Some(sent + ttl * 3 / 10),
@@ -38,13 +39,15 @@ pub(crate) fn silence(sent: Moment, ttl: Duration, streams: usize) -> Option<Mom
     }
 }
 
-/// Returns the longest pause before a broken stream is opened again. Its random part can double it. The client pauses, too: up to
-/// a quarter of a second between two searches for etcd. With the default TTL, both pauses together must stay below a second.
+/// Returns the longest pause before a broken stream is opened again. Its random part can double it. The client pauses,
+/// too: up to a quarter of a second between two searches for etcd. With the default TTL, both pauses together must stay
+/// below a second.
 pub(crate) fn pause(ttl: Duration) -> Duration {
     ttl / 40
 }
 
-/// Returns how long the first answer on a new stream may take. Answers that take half of the TTL are good enough. The user's own client may have no timeout, and silent streams would then wait for ever.
+/// Returns how long the first answer on a new stream may take. Answers that take half of the TTL are good enough. The
+/// user's own client may have no timeout, and silent streams would then wait for ever.
 pub(crate) fn patience(ttl: Duration) -> Duration {
     ttl.mul_f64(0.55)
 }

@@ -1,7 +1,7 @@
 //! Writes one key of the session repeatedly, and never overwrites a newer write.
 //!
-//! 1. Each write demands that the key is unchanged since the last write, and that the session key is unchanged. So a late
-//!    write cannot overwrite a newer one, and cannot create the key again after its deletion.
+//! 1. Each write demands that the key is unchanged since the last write, and that the session key is unchanged. So a
+//!    late write cannot overwrite a newer one, and cannot create the key again after its deletion.
 //! 2. If a future is dropped while its request is on its way, the outcome is unknown. The next write finds it out.
 
 use std::mem::replace;
@@ -167,7 +167,8 @@ impl KeyWriter {
         core.call(kv.txn(Txn::new().when(conditions).and_then([put]).or_else([own, session_key]))).await
     }
 
-    /// Takes over what the reply to a write says about the key and the session key. Fails if a missing session key cannot be written.
+    /// Takes over what the reply to a write says about the key and the session key. Fails if a missing session key
+    /// cannot be written.
     async fn account(
         &mut self,
         core: &Core,

@@ -1,14 +1,16 @@
 //! Renews a lease over a stream, and over others if the first is silent.
 //!
-//! 1. The time of a lease counts from the sending of a renewal. etcd answers the renewals of a stream in their order, so a
-//!    reply acknowledges the oldest one that has none, however late it comes. Only behind `grpc-proxy`, one renewal of the
-//!    proxy's answers all that it was asked.
-//! 2. A reply proves only the TTL that it states. If `grpc-proxy` cannot renew the lease, it states the seconds that remain.
-//! 3. On a client of the user's, etcd-client hides what the first reply of a stream states. That reply then proves nothing, and a
-//!    second renewal follows at once. If that takes long, the session asks etcd how long the lease lives. It also does so
-//!    behind a proxy, whose first reply can come too late.
+//! 1. The time of a lease counts from the sending of a renewal. etcd answers the renewals of a stream in their order,
+//!    so a reply acknowledges the oldest one that has none, however late it comes. Only behind `grpc-proxy`, one
+//!    renewal of the proxy's answers all that it was asked.
+//! 2. A reply proves only the TTL that it states. If `grpc-proxy` cannot renew the lease, it states the seconds that
+//!    remain.
+//! 3. On a client of the user's, etcd-client hides what the first reply of a stream states. That reply then proves
+//!    nothing, and a second renewal follows at once. If that takes long, the session asks etcd how long the lease
+//!    lives. It also does so behind a proxy, whose first reply can come too late.
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
-//! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is needed.
+//! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is
+//!    needed.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -33,8 +35,8 @@ use crate::{backoff, telemetry};
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
 
-/// When a new stream has proved nothing for this long, etcd is asked how long the lease lives. It tells whole seconds and drops
-/// the rest, so the question is worth most shortly before a second has passed.
+/// When a new stream has proved nothing for this long, etcd is asked how long the lease lives. It tells whole seconds
+/// and drops the rest, so the question is worth most shortly before a second has passed.
 const UNPROVEN_STREAM_THRESHOLD: Duration = Duration::from_millis(750);
 
 /// Why a stream has ended.
@@ -137,7 +139,8 @@ impl Renewals<'_> {
         mut last: Option<Moment>,
     ) -> StreamEnd {
         let Self { core, lease, .. } = *self;
-        // Sessions that were opened in the same second, or lost their connections in it, renew at different times from then on.
+        // Sessions that were opened in the same second, or lost their connections in it, renew at different times from
+        // then on.
         let mut share = fastrand::f64();
         let mut unanswered = VecDeque::new();
         loop {
@@ -214,8 +217,8 @@ impl Renewals<'_> {
         true
     }
 
-    /// Accounts for etcd's word that the lease lives for the time `stated`, in answer to a request that was `sent` then. The
-    /// store had reached the revision `seen`.
+    /// Accounts for etcd's word that the lease lives for the time `stated`, in answer to a request that was `sent`
+    /// then. The store had reached the revision `seen`.
     fn lives(&self, sent: Moment, stated: Duration, seen: Revision) {
         let Self { core, requests, lease, .. } = *self;
         let renewed = times::renewed(sent, stated, lease.ttl);

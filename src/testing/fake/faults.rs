@@ -33,8 +33,8 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// A client takes only etcd's own texts as proof that a request had no effect. So a final refusal with another text comes
-    /// from the client's side of the connection, which is proof, too.
+    /// A client takes only etcd's own texts as proof that a request had no effect. So a final refusal with another text
+    /// comes from the client's side of the connection, which is proof, too.
     pub(super) fn refusal(status: Status) -> Self {
         let seen = CallError::Etcd(status.clone().into());
         let lacks_proof =

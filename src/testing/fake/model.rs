@@ -1,7 +1,7 @@
 //! An etcd of one member as plain data: no I/O, and the time is an argument.
 //!
-//! The same model answers the clients of a [`FakeEtcd`](super::FakeEtcd) and the requests of the simulator. It is compared
-//! with a real etcd, reply by reply.
+//! The same model answers the clients of a [`FakeEtcd`](super::FakeEtcd) and the requests of the simulator. It is
+//! compared with a real etcd, reply by reply.
 
 use etcd_client::proto::{
     PbCompactionRequest, PbCompactionResponse, PbDeleteRequest, PbDeleteResponse, PbLeaseGrantRequest,

@@ -1,7 +1,7 @@
 //! The connections between clients and the server, and what can happen to them.
 //!
-//! A client behaves as one that was connected with [`connect_options`](crate::connect_options): a call takes 5 s at most, and
-//! a stream over which nothing arrives breaks after 7 s, by HTTP/2's keep-alive.
+//! A client behaves as one that was connected with [`connect_options`](crate::connect_options): a call takes 5 s at
+//! most, and a stream over which nothing arrives breaks after 7 s, by HTTP/2's keep-alive.
 
 use std::future::pending;
 use std::sync::Arc;

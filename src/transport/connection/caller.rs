@@ -29,7 +29,8 @@ impl Caller {
         CALLER.scope(self.clone(), request)
     }
 
-    /// Returns whether a copy of a request may reach another member. Otherwise it only adds to the load of the same one.
+    /// Returns whether a copy of a request may reach another member. Otherwise it only adds to the load of the same
+    /// one.
     pub(crate) fn can_hedge(&self) -> bool {
         self.spread.get().is_none_or(Spread::is_seen)
     }

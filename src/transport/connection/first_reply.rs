@@ -1,5 +1,5 @@
-//! The first reply of a renewal stream. etcd-client reads it, and hides the TTL that it states. If the stream goes through this
-//! crate's own channel, the reply passes here, in the task that opens the stream.
+//! The first reply of a renewal stream. etcd-client reads it, and hides the TTL that it states. If the stream goes
+//! through this crate's own channel, the reply passes here, in the task that opens the stream.
 
 use std::cell::Cell;
 

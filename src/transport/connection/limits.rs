@@ -20,7 +20,8 @@ pub(crate) struct LinkLimits {
 }
 
 impl LinkLimits {
-    /// etcd-client shows the options only in the text of `Debug`. The password comes first there, and may contain anything.
+    /// etcd-client shows the options only in the text of `Debug`. The password comes first there, and may contain
+    /// anything.
     pub(crate) fn of(options: &ConnectOptions) -> Self {
         let text = format!("{options:?}");
         if text.starts_with("ConnectOptions { user: None") {

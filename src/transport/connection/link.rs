@@ -21,7 +21,8 @@ use crate::transport::failover::health::LinkHealth;
 use crate::transport::login::disabled::{AUTHENTICATE, TOKEN};
 use crate::transport::times::CONNECT_TIMEOUT;
 
-/// The most that HTTP/2 allows. Each stream that the user does not read takes up to 2 MiB of it, and a full window stops renewals.
+/// The most that HTTP/2 allows. Each stream that the user does not read takes up to 2 MiB of it, and a full window
+/// stops renewals.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 #[derive(Clone)]

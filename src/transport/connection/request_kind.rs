@@ -1,7 +1,7 @@
 //! The kinds of request that a member of etcd can fail apart.
 //!
-//! A follower whose disk stalls passes renewals on, but serves no read. One that cannot connect to etcd's leader serves reads
-//! and writes, but no renewals. So an answer proves only that the member serves its own kind.
+//! A follower whose disk stalls passes renewals on, but serves no read. One that cannot connect to etcd's leader serves
+//! reads and writes, but no renewals. So an answer proves only that the member serves its own kind.
 
 use prost::Message;
 

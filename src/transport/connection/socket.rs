@@ -20,8 +20,8 @@ use super::pings::{PingTimer, PingTimes};
 use crate::transport::failover::health::LinkHealth;
 use crate::transport::times::RETRY_INTERVAL;
 
-/// Connects to `at`. If packets are lost, the system tries again only after 1 s, and then after 2 s more. So a second socket does
-/// that more often.
+/// Connects to `at`. If packets are lost, the system tries again only after 1 s, and then after 2 s more. So a second
+/// socket does that more often.
 pub(crate) async fn connect(
     at: SocketAddr,
     keepalive: Option<Duration>,

@@ -37,8 +37,8 @@ impl StatusClass {
     }
 }
 
-/// Returns the `latest` failure, unless only the `earlier` one says why connections break. With TLS 1.3, the server refuses a
-/// certificate after the handshake, and the client may see only that the connection is closed.
+/// Returns the `latest` failure, unless only the `earlier` one says why connections break. With TLS 1.3, the server
+/// refuses a certificate after the handshake, and the client may see only that the connection is closed.
 pub(crate) fn most_telling(latest: Status, earlier: Option<Status>) -> Status {
     let says_little = StatusClass::of(&latest) == StatusClass::Broken && !shows_wrong_setting(&latest);
     earlier.filter(|earlier| says_little && shows_wrong_setting(earlier)).unwrap_or(latest)

@@ -1,4 +1,5 @@
-//! The endpoints that the caller has given: at first, or later through `add_endpoint` and `remove_endpoint` of a client.
+//! The endpoints that the caller has given: at first, or later through `add_endpoint` and `remove_endpoint` of a
+//! client.
 
 use std::sync::{Arc, Mutex};
 

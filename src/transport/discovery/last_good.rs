@@ -62,8 +62,8 @@ where
         self.state().last.clone()
     }
 
-    /// Waits for the outcome of the present attempt, or of a new one. Returns an error only if there is no success to use.
-    /// `what` says what takes too long.
+    /// Waits for the outcome of the present attempt, or of a new one. Returns an error only if there is no success to
+    /// use. `what` says what takes too long.
     pub(crate) async fn get<F>(
         &self,
         what: &str,
@@ -86,7 +86,8 @@ where
         }
     }
 
-    /// Waits for as long as it takes, and leaves the outcome to the next [`get`](Self::get). Returns whether it is a success.
+    /// Waits for as long as it takes, and leaves the outcome to the next [`get`](Self::get). Returns whether it is a
+    /// success.
     pub(crate) async fn prepare<F>(&self, begin: impl FnOnce() -> F) -> bool
     where
         F: Future<Output = Result<T, E>> + Send + 'static,

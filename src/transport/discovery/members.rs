@@ -119,8 +119,8 @@ impl KnownMembers {
     }
 }
 
-/// Returns whether the member that has made `list` advertises the address of `link`, and no other member does. Otherwise a
-/// tunnel or a proxy is in between, and advertised addresses mean nothing from here.
+/// Returns whether the member that has made `list` advertises the address of `link`, and no other member does.
+/// Otherwise a tunnel or a proxy is in between, and advertised addresses mean nothing from here.
 async fn is_direct(list: &MemberListResponse, link: &Link, names: &Names) -> bool {
     let teller = list.header().map(|header| header.member_id());
     let (own, others): (Vec<_>, Vec<_>) = list.members().iter().partition(|member| Some(member.id()) == teller);

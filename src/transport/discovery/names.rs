@@ -48,8 +48,8 @@ impl Names {
         self.addresses(&host, port).get(&what, earlier, || (self.lookup)(host, port)).await
     }
 
-    /// Waits until one of the endpoints has an address, or none has. The next search finds the outcome. Fails if that takes
-    /// longer than `limit`.
+    /// Waits until one of the endpoints has an address, or none has. The next search finds the outcome. Fails if that
+    /// takes longer than `limit`.
     pub(crate) async fn prepare(&self, endpoints: &[Endpoint], limit: Duration) -> Result<(), String> {
         let hosts: Vec<_> = endpoints.iter().map(|endpoint| host_and_port(endpoint.uri())).collect();
         let look_up =

@@ -1,7 +1,7 @@
 //! Proves that an address which the caller has not given leads to the same store.
 //!
-//! The id of the cluster is no proof, and neither is that of a founding member. Both are hashes of settings, so every etcd
-//! with default settings has the same. These things belong to one store only:
+//! The id of the cluster is no proof, and neither is that of a founding member. Both are hashes of settings, so every
+//! etcd with default settings has the same. These things belong to one store only:
 //!
 //! 1. A lease of the session, whose id is random.
 //! 2. The key of that lease, at a revision at which it existed. It outlives the lease until etcd is compacted.
@@ -84,8 +84,8 @@ impl ClusterIdentity {
     }
 }
 
-/// Returns the members that have founded `cluster`, if all of them are among `members`. The id of a cluster is the beginning
-/// of the SHA-1 of its founders' ids, in ascending order.
+/// Returns the members that have founded `cluster`, if all of them are among `members`. The id of a cluster is the
+/// beginning of the SHA-1 of its founders' ids, in ascending order.
 pub(crate) fn founders(cluster: u64, members: &[u64]) -> Vec<u64> {
     let mut members = members.to_vec();
     members.sort_unstable();

@@ -3,7 +3,8 @@
 //! 1. The link stays in use if its member serves the overdue kinds before another member does: it was only slow.
 //! 2. If another member does clearly better, that one takes over the crate's requests and watches.
 //! 3. If nobody serves them, moving does not help. The link stays in use as long as its member answers anything.
-//! 4. The user's streams stay where they are. They end when their member is dead: it fails a check that the new one passes. Otherwise the user would wait on a silent stream, and the leases that it renews would expire.
+//! 4. The user's streams stay where they are. They end when their member is dead: it fails a check that the new one
+//!    passes. Otherwise the user would wait on a silent stream, and the leases that it renews would expire.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::transport::discovery::route::Route;
 use crate::transport::times::SILENCE_THRESHOLD;
 use crate::transport::warnings;
 
-/// A connection that receives so many bytes during a check is busy with a large reply. The check waits behind that reply, so each download would otherwise end the user's watches.
+/// A connection that receives so many bytes during a check is busy with a large reply. The check waits behind that
+/// reply, so each download would otherwise end the user's watches.
 const BUSY_BYTES: usize = 4_096;
 
 impl Route {

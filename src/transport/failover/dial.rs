@@ -19,7 +19,8 @@ use crate::transport::discovery::proof::ClusterIdentity;
 use crate::transport::discovery::route::Route;
 use crate::transport::times::{HEAD_START, RETRY_INTERVAL};
 
-/// How long an election may take until the members that have no leader count as failed. If the checks failed at once, each new search would dial all members again.
+/// How long an election may take until the members that have no leader count as failed. If the checks failed at once,
+/// each new search would dial all members again.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the dials of one search share.
@@ -51,7 +52,8 @@ impl<'a> Dials<'a> {
 
     /// Returns the link in use when its member has served the overdue kinds.
     pub(crate) async fn recover(&self, old: &Link) -> Result<Link, Status> {
-        // The read comes first, because it waits for an election. A write or a renewal would be lost with the last leader.
+        // The read comes first, because it waits for an election. A write or a renewal would be lost with the last
+        // leader.
         self.check(old, &[RequestKind::Read]).await?;
         let overdue = old.health.unanswered().overdue(Instant::now());
         self.check(old, &overdue).await?;
@@ -82,8 +84,9 @@ impl<'a> Dials<'a> {
         Ok(link)
     }
 
-    /// Returns how long a member is asked before the next one is. If it is silent like the one in use, all of etcd may be slow or
-    /// elect a leader, and all clients search at once. So a search waits a second or more before it adds a connection to that load.
+    /// Returns how long a member is asked before the next one is. If it is silent like the one in use, all of etcd may
+    /// be slow or elect a leader, and all clients search at once. So a search waits a second or more before it adds a
+    /// connection to that load.
     pub(crate) fn head_start(&self) -> Duration {
         self.in_use().map_or(HEAD_START, |old| 2 * old.health.unanswered().least_timeout(Instant::now()))
     }
@@ -93,15 +96,16 @@ impl<'a> Dials<'a> {
         !self.route.members.is_direct()
     }
 
-    /// Returns whether the link in use reaches the member at `at`. A second connection there would only add to its load.
+    /// Returns whether the link in use reaches the member at `at`. A second connection there would only add to its
+    /// load.
     pub(crate) fn is_connected_to(&self, at: SocketAddr) -> bool {
         let limit = self.head_start();
         let is_heard = |old: &Link| old.health.unanswered().silence(Instant::now()) < limit;
         !self.may_be_balanced() && self.in_use().is_some_and(|old| old.at == at && is_heard(old))
     }
 
-    /// Takes the next address from `dialled` at which one more connection may help, and puts it at the back. Each dial that
-    /// is under way has a reference to its address.
+    /// Takes the next address from `dialled` at which one more connection may help, and puts it at the back. Each dial
+    /// that is under way has a reference to its address.
     pub(crate) fn next_redial(&self, dialled: &mut VecDeque<Arc<Dial>>) -> Option<Arc<Dial>> {
         let is_unused = |dial: &Arc<Dial>| Arc::strong_count(dial) == 1 && !self.is_connected_to(dial.at);
         // Until a member has told, only a single address is taken for a balancer.

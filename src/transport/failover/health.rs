@@ -62,8 +62,9 @@ impl LinkHealth {
         }
     }
 
-    /// Completes when a write that leaves from now on is answered promptly. etcd applies writes in their order, so an older one
-    /// is lost then. A follower says nothing if a write does not reach its leader. A lost release would then delay the next holder until its timeout.
+    /// Completes when a write that leaves from now on is answered promptly. etcd applies writes in their order, so an
+    /// older one is lost then. A follower says nothing if a write does not reach its leader. A lost release would then
+    /// delay the next holder until its timeout.
     pub(crate) async fn until_overtaken(&self) {
         let now = Instant::now();
         let mut prompt = self.prompt_write.subscribe();

@@ -1,5 +1,6 @@
-//! Requests that check whether a member serves a kind. They take the way through etcd that all of their kind take, but they
-//! change nothing, and etcd logs only a grant or a slow read. A refusal that every member would give is an answer, too.
+//! Requests that check whether a member serves a kind. They take the way through etcd that all of their kind take, but
+//! they change nothing, and etcd logs only a grant or a slow read. A refusal that every member would give is an answer,
+//! too.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -25,15 +26,15 @@ const NO_LEASE: i64 = 0;
 const TOO_LONG_TTL: i64 = 9_000_000_001;
 
 impl Link {
-    /// Has the member serve a request of each kind. A frozen member accepts connections, and a learner or a proxy answers,
-    /// too.
+    /// Has the member serve a request of each kind. A frozen member accepts connections, and a learner or a proxy
+    /// answers, too.
     pub(crate) async fn check(&self, kinds: &[RequestKind]) -> Result<(), Status> {
         try_join_all(kinds.iter().map(|kind| self.check_one(*kind))).await?;
         Ok(())
     }
 
-    /// Checks both members at the same moment. Returns whether this one fails some kind, or takes three times as long as `other`
-    /// and `margin` more: if all members are slow, one is first by chance. Fails if `other` does.
+    /// Checks both members at the same moment. Returns whether this one fails some kind, or takes three times as long
+    /// as `other` and `margin` more: if all members are slow, one is first by chance. Fails if `other` does.
     pub(crate) async fn is_worse(&self, other: &Self, kinds: &[RequestKind], margin: Duration) -> Result<bool, Status> {
         let begun = Instant::now();
         let is_worse = async |kind| match select(pin!(self.check_one(kind)), pin!(other.check_one(kind))).await {
@@ -78,7 +79,8 @@ impl Link {
 async fn send(client: &mut Client, kind: RequestKind) -> Result<Option<ResponseHeader>, Error> {
     match kind {
         RequestKind::Read | RequestKind::Other => Ok(client.get(ANY_KEY, None).await?.take_header()),
-        // etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no permission.
+        // etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no
+        // permission.
         RequestKind::Write => Ok(client.txn(Txn::new().and_then([TxnOp::txn(Txn::new())])).await?.take_header()),
         RequestKind::Grant => {
             // If all writes are slow, the overdue grant is answered meanwhile, and etcd is spared the warning.

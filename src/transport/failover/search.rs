@@ -3,10 +3,12 @@
 //! 1. Names are resolved anew, all at the same time. The members are asked one after the other, the next one without
 //!    waiting long for the one before. The link in use so far is asked first.
 //! 2. The first member wins that serves a read, and does clearly better than the member in use.
-//! 3. The search fails when each address has failed once. Until then it dials again where it has no connection, and where an
-//!    address may stand for several members. The first dial may have been lost in the outage, or a balancer may have led it to the member that hangs.
+//! 3. The search fails when each address has failed once. Until then it dials again where it has no connection, and
+//!    where an address may stand for several members. The first dial may have been lost in the outage, or a balancer
+//!    may have led it to the member that hangs.
 //! 4. What others have told takes part after the given endpoints: the addresses that the members advertise, and the
-//!    earlier addresses of a name that cannot be resolved. There, etcd has to [prove](crate::transport::discovery::proof) that it is the same.
+//!    earlier addresses of a name that cannot be resolved. There, etcd has to
+//!    [prove](crate::transport::discovery::proof) that it is the same.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -94,10 +96,11 @@ impl<'a> Search<'a> {
     async fn run(mut self) -> Result<Link, Status> {
         let begun = Instant::now();
         let mut next_dial = begun + HEAD_START;
-        // If the member in use has failed, it may be the only given one. A head start would then only delay the failover.
+        // If the member in use has failed, it may be the only given one. A head start would then only delay the
+        // failover.
         let mut others_at = Some(if self.dials.in_use().is_some() { begun } else { begun + GIVEN_HEAD_START });
-        // Each redial makes it longer, so that about seven connections begin in the 5 s of a request, with one address or with
-        // several. If one of three members behind a balancer hangs, all of them reach it once in 2,187 times.
+        // Each redial makes it longer, so that about seven connections begin in the 5 s of a request, with one address
+        // or with several. If one of three members behind a balancer hangs, all of them reach it once in 2,187 times.
         let mut redial_pause = RETRY_INTERVAL.max(self.dials.head_start() / 4);
         let mut next_redial = begun + redial_pause;
 
@@ -116,7 +119,8 @@ impl<'a> Search<'a> {
                     return outcome;
                 },
 
-                // Addresses become known. The first dial waits a moment for all names, so that clients spread over the members.
+                // Addresses become known. The first dial waits a moment for all names, so that clients spread over the
+                // members.
                 Some(resolved) = self.names.next() => {
                     self.add(resolved);
                     if self.names.is_empty() && self.dialled.is_empty() {

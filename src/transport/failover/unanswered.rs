@@ -1,11 +1,13 @@
 //! Which kinds of request a member has left unanswered for too long. Pure functions of times.
 //!
-//! 1. A kind is *overdue* if the member has refused it, or if it has answered none of that kind for half a second after it
-//!    was asked. Only an answer to the same kind ends that.
-//! 2. A slow answer earns the member three times as long for the next ones, so that a slow etcd causes few searches. But a member
-//!    that was slow may hang next, which the renewals have to notice. They earn their time apart, by doubling it, up to 2 s.
-//! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So the
-//!    pauses between searches double, which spares an overloaded etcd. The first one is short, because the search may have failed just as an election ended.
+//! 1. A kind is *overdue* if the member has refused it, or if it has answered none of that kind for half a second after
+//!    it was asked. Only an answer to the same kind ends that.
+//! 2. A slow answer earns the member three times as long for the next ones, so that a slow etcd causes few searches.
+//!    But a member that was slow may hang next, which the renewals have to notice. They earn their time apart, by
+//!    doubling it, up to 2 s.
+//! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So
+//!    the pauses between searches double, which spares an overloaded etcd. The first one is short, because the search
+//!    may have failed just as an election ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -143,8 +145,8 @@ impl Unanswered {
         self.waits.iter().filter(|(_, wait)| wait.due <= now).map(|(kind, _)| *kind).collect()
     }
 
-    /// Returns whether a request of `kind` may go to the member: nothing is overdue, or only other kinds are and the member has
-    /// served a read since.
+    /// Returns whether a request of `kind` may go to the member: nothing is overdue, or only other kinds are and the
+    /// member has served a read since.
     pub(crate) fn admits(&self, kind: RequestKind, now: Instant) -> bool {
         let read = self.answers.get(&RequestKind::Read).copied();
         let is_apart = |other: RequestKind, due| other != kind && other != RequestKind::Read && Some(due) <= read;

@@ -1,4 +1,5 @@
-//! Sends one login, and a copy when there is [a reason](super::doubt) to think it lost. The first answer of etcd counts.
+//! Sends one login, and a copy when there is [a reason](super::doubt) to think it lost. The first answer of etcd
+//! counts.
 
 use std::future::{pending, ready};
 
@@ -70,8 +71,8 @@ pub(crate) async fn send(links: Links, request: Request<Bytes>) -> Result<LoginR
     }
 }
 
-/// Cancels `doubt` if the attempt seems lost, and at the latest when it ends. It goes on in doubt, because etcd may have done most
-/// of the work.
+/// Cancels `doubt` if the attempt seems lost, and at the latest when it ends. It goes on in doubt, because etcd may
+/// have done most of the work.
 async fn send_once(
     links: &Links,
     request: Request<Bytes>,

@@ -1,9 +1,9 @@
 //! Clients with a user and a password, while authentication is off.
 //!
-//! 1. etcd answers their login with an error. The client gets an empty token instead, and logs in again once etcd refuses
-//!    that.
-//! 2. Before 3.4.28 and 3.5.10, etcd refuses every token while authentication is off. An empty one is then taken away from
-//!    the requests.
+//! 1. etcd answers their login with an error. The client gets an empty token instead, and logs in again once etcd
+//!    refuses that.
+//! 2. Before 3.4.28 and 3.5.10, etcd refuses every token while authentication is off. An empty one is then taken away
+//!    from the requests.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -1,12 +1,13 @@
-//! The reasons to think that a login is lost. That it is slow is none, and other writes overtake it while etcd checks the password.
+//! The reasons to think that a login is lost. That it is slow is none, and other writes overtake it while etcd checks
+//! the password.
 //!
-//! 1. Its member is replaced, and fails a write that the new one serves promptly. While all members are busy with passwords,
-//!    they replace each other by chance.
+//! 1. Its member is replaced, and fails a write that the new one serves promptly. While all members are busy with
+//!    passwords, they replace each other by chance.
 //! 2. etcd has a new leader. A follower says nothing for 7 s if it has passed the login on to the old one.
 //! 3. A proxy spreads the requests, and may have given the login to a member that hangs.
 //!
-//! Many logins can cause an election, or make a member look as if it hangs. So 2 counts only for the first attempt, and 3 needs
-//! evidence after the first.
+//! Many logins can cause an election, or make a member look as if it hangs. So 2 counts only for the first attempt, and
+//! 3 needs evidence after the first.
 
 use etcd_client::Txn;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};

@@ -1,11 +1,12 @@
-//! One login at a time. To check a password costs etcd up to 0.1 s of processor time, also if the client has given up. So a fleet
-//! that repeats its slow logins never comes back.
+//! One login at a time. To check a password costs etcd up to 0.1 s of processor time, also if the client has given up.
+//! So a fleet that repeats its slow logins never comes back.
 //!
-//! 1. Whoever asks for the same login meanwhile gets the same answer: the session, etcd-client when it finds its token expired, or a
-//!    caller who tries again.
-//! 2. A caller's time limit ends its wait, not the login. If nobody waits when the answer comes, the next caller gets it.
-//! 3. If etcd refuses the password that it has accepted before, callers get that refusal again during pauses that double. Any other
-//!    password goes to etcd at once, so that `update_user` never waits.
+//! 1. Whoever asks for the same login meanwhile gets the same answer: the session, etcd-client when it finds its token
+//!    expired, or a caller who tries again.
+//! 2. A caller's time limit ends its wait, not the login. If nobody waits when the answer comes, the next caller gets
+//!    it.
+//! 3. If etcd refuses the password that it has accepted before, callers get that refusal again during pauses that
+//!    double. Any other password goes to etcd at once, so that `update_user` never waits.
 //! 4. A login ends with the last client.
 
 use std::collections::HashMap;
@@ -28,7 +29,8 @@ use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::links::Links;
 use crate::transport::times::{CALL_TIMEOUT, LOGIN_TIMEOUT};
 
-/// After a slow login, etcd still refuses requests that have left with the old token. For so long, these get the same new one.
+/// After a slow login, etcd still refuses requests that have left with the old token. For so long, these get the same
+/// new one.
 const SLOW_TOKEN_RETENTION: Duration = Duration::from_secs(3);
 
 const FIRST_REFUSAL_PAUSE: Duration = Duration::from_millis(500);

@@ -4,8 +4,8 @@ use std::fs;
 
 use proc_macro::TokenStream;
 
-/// `block!(locks, 2)` stands for the second block of Rust in `docs/guide/locks.md`. The block sees the variables before it,
-/// and the code after it sees those of the block.
+/// `block!(locks, 2)` stands for the second block of Rust in `docs/guide/locks.md`. The block sees the variables before
+/// it, and the code after it sees those of the block.
 #[proc_macro]
 pub fn block(input: TokenStream) -> TokenStream {
     let words: Vec<_> = input.into_iter().map(|word| word.to_string()).collect();

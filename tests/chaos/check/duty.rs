@@ -1,7 +1,7 @@
 //! Somebody leads: while etcd takes writes, no time without a working leader is longer than [`bound`].
 //!
-//! Some candidate is always well and knows a way to a member that serves. There are four candidates and at most three faults at a
-//! time, and only one of the three ways half works.
+//! Some candidate is always well and knows a way to a member that serves. There are four candidates and at most three
+//! faults at a time, and only one of the three ways half works.
 
 use super::{Facts, RECOVERY, Rule, Violation};
 use crate::history::{Nanos, SECOND, What};

@@ -2,7 +2,8 @@
 //!
 //! If etcd's leader is frozen and replaced, it still counts down the leases when it wakes up, and makes the new leader
 //! revoke those that were renewed meanwhile (etcd #15247). That still happens with 3.7.4: a member doubts that it
-//! leads only until its first tick after waking. No client can know it before the event arrives. Fenced writes are safe.
+//! leads only until its first tick after waking. No client can know it before the event arrives. Fenced writes are
+//! safe.
 
 use std::collections::HashMap;
 

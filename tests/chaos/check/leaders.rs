@@ -1,10 +1,10 @@
 //! Whoever is told that it leads does lead.
 //!
-//! The news of a deleted key takes a moment. Until then a candidate may be told that it leads, although it has no key any
-//! more. There are two limits:
+//! The news of a deleted key takes a moment. Until then a candidate may be told that it leads, although it has no key
+//! any more. There are two limits:
 //!
-//! - A lease takes all its keys with it at once. So a candidate whose predecessor vanished with their common lease knows
-//!   that its own key may be gone, and has to ask.
+//! - A lease takes all its keys with it at once. So a candidate whose predecessor vanished with their common lease
+//!   knows that its own key may be gone, and has to ask.
 //! - The news arrives within two TTLs. A session whose watch stream is silent for one TTL reads its keys.
 
 use std::collections::{BTreeSet, HashSet};

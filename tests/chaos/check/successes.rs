@@ -1,9 +1,9 @@
 //! Whether every kind of request succeeds now and then.
 //!
-//! A kind that is always refused breaks no other promise: the faults seem to excuse each refusal. So of all attempts that
-//! had a chance, some must succeed. An attempt had none if the store took no writes meanwhile, or if somebody else had
-//! what it tried to get. Attempts of one process that fail within the same second count as one, because a process that is
-//! cut off fails hundreds of times.
+//! A kind that is always refused breaks no other promise: the faults seem to excuse each refusal. So of all attempts
+//! that had a chance, some must succeed. An attempt had none if the store took no writes meanwhile, or if somebody else
+//! had what it tried to get. Attempts of one process that fail within the same second count as one, because a process
+//! that is cut off fails hundreds of times.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;

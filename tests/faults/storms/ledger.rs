@@ -97,7 +97,8 @@ impl Ledger {
             Ok(_) | Err(Error::Unknown | Error::Etcd { code: UNAVAILABLE, .. } | Error::Lost(Loss::Expired)) => true,
             // A registration can come back on a former lease, until that expires.
             Err(Error::Lost(Loss::Rewound) | Error::KeyTaken { .. }) => self.weather == Weather::Rewinds,
-            // A list was to be read at a revision of the former history, and the time of a try ran out before the next one.
+            // A list was to be read at a revision of the former history, and the time of a try ran out before the next
+            // one.
             Err(error @ Error::Etcd { code: OUT_OF_RANGE, .. }) => {
                 self.weather == Weather::Rewinds && error.is_transient()
             }

@@ -1,7 +1,7 @@
 //! Sessions contend for one lock. Each waits for it, holds it for a while, releases it and asks again.
 //!
-//! A hand-off runs from just before the old holder's unlock to lock having returned in the new holder, on this process's
-//! monotonic clock.
+//! A hand-off runs from just before the old holder's unlock to lock having returned in the new holder, on this
+//! process's monotonic clock.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};

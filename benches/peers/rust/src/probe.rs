@@ -146,7 +146,8 @@ impl Process {
             let line = status.lines().find_map(|line| line.strip_prefix(field));
             line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
         };
-        // The second field is in brackets and may hold spaces; utime and stime are the 14th and 15th, in ticks of 1/100 s.
+        // The second field is in brackets and may hold spaces; utime and stime are the 14th and 15th, in ticks of
+        // 1/100 s.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
         let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();

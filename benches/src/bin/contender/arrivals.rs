@@ -105,7 +105,8 @@ fn has_lost(session: &Session, lease: i64) -> bool {
     matches!(*session.health().borrow(), Health::Lost(_)) || session.lease_id() != lease
 }
 
-/// Waits until all who still wait stand in the queue, and etcd is calm. Keeps in `busy` the probe that ends etcd's work.
+/// Waits until all who still wait stand in the queue, and etcd is calm. Keeps in `busy` the probe that ends etcd's
+/// work.
 async fn settle(bench: &Bench, queue: &Queue, calls: &mut Calls, busy: &mut Probe) -> Result<()> {
     let mut last = busy.clone();
     let idle = MAX_IDLE_TRANSACTIONS + TESTING * calls.waiting() as f64;

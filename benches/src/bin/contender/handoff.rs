@@ -38,8 +38,8 @@ pub struct Options {
     /// The processes over which the sessions are spread.
     #[arg(long, default_value_t = 1)]
     processes: usize,
-    /// Rather than a lock, the bare requests of a queue: a put, a delete, and a watch on who stands before, whom everyone
-    /// knows.
+    /// Rather than a lock, the bare requests of a queue: a put, a delete, and a watch on who stands before, whom
+    /// everyone knows.
     #[arg(long)]
     ring: bool,
 }

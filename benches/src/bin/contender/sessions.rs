@@ -110,7 +110,8 @@ async fn hammer(bench: &Bench, streams: usize, busy: Duration) -> Result<Vec<Nan
     Ok(all)
 }
 
-/// From the first key's end to the last one's, where all leases were granted in one go, and from the last grant's TTL on.
+/// From the first key's end to the last one's, where all leases were granted in one go, and from the last grant's TTL
+/// on.
 async fn let_go(bench: &Bench, leases: usize) -> Result<(Nanos, Nanos)> {
     let prefix = bench.name("expire/");
     // Not shorter than granting takes, or the first are gone before the last have come.

@@ -66,7 +66,8 @@ impl Jobs {
         self.now.is_some_and(|now| status.has_expired(now))
     }
 
-    /// Returns the jobs whose status has expired, with the Unix time of their last success. They are not listed any more.
+    /// Returns the jobs whose status has expired, with the Unix time of their last success. They are not listed any
+    /// more.
     pub(crate) fn former(&self) -> impl Iterator<Item = (u64, &str)> {
         let expired = self.statuses.iter().filter(|(_, status)| self.has_expired(status));
         expired.filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))

@@ -189,8 +189,8 @@ impl Queue {
         self.places.first().map_or("-", Place::kind)
     }
 
-    /// Returns whether this is a queue, and not a directory of other keys. While nobody waits, only the names of the keys
-    /// tell the two apart.
+    /// Returns whether this is a queue, and not a directory of other keys. While nobody waits, only the names of the
+    /// keys tell the two apart.
     pub(crate) fn is_one(&self) -> bool {
         let is_by_hand = || self.places.len() <= MAX_HANDWRITTEN_KEYS && self.places.iter().all(Place::is_by_hand);
         !self.places.is_empty() && (self.standing > 0 || self.is_declared || is_by_hand())

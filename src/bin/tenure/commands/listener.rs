@@ -19,8 +19,8 @@ use crate::failure::{Failure, OTHER};
 /// How many connections are open at once: a page has one or two, a scrape one.
 const MAX_CONNECTIONS: usize = 256;
 
-/// A connection is closed if nothing was read or written for this long. Prometheus asks once a minute by default, and keeps
-/// its connection.
+/// A connection is closed if nothing was read or written for this long. Prometheus asks once a minute by default, and
+/// keeps its connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// How soon a connection that waits looks again for one that can be closed.

@@ -55,7 +55,8 @@ struct Reaper<'a> {
     dir: &'a Path,
     output: Output,
     client: Option<Client>,
-    /// Files that need not be examined: a thread waits for their lock, or their lease is gone and they cannot be removed.
+    /// Files that need not be examined: a thread waits for their lock, or their lease is gone and they cannot be
+    /// removed.
     settled: BTreeSet<PathBuf>,
 }
 
@@ -107,7 +108,8 @@ impl Reaper<'_> {
         }
     }
 
-    /// Keeps the connection and the login ready for a crash. etcd checks the token of a read even if it denies the read.
+    /// Keeps the connection and the login ready for a crash. etcd checks the token of a read even if it denies the
+    /// read.
     async fn probe(&mut self) -> Result<(), Failure> {
         let key = format!("{}~session/", self.common.namespace);
         let read = async |mut client: Client| match client.get(key.as_str(), None).await {
@@ -128,8 +130,8 @@ impl Reaper<'_> {
         failure
     }
 
-    /// Examines each file once. One that fails keeps no other from being reaped. `wait` gets the files that are locked, and
-    /// returns whether it waits for them.
+    /// Examines each file once. One that fails keeps no other from being reaped. `wait` gets the files that are locked,
+    /// and returns whether it waits for them.
     async fn pass(&mut self, mut wait: impl FnMut(&Path) -> bool) -> Result<(), Failure> {
         let files = evidence::list(self.dir).map_err(|error| of_file(self.dir, &error))?;
         let files = BTreeSet::from_iter(files);
@@ -157,7 +159,8 @@ impl Reaper<'_> {
         outcome
     }
 
-    /// If etcd refuses, the file stays for a reaper with more permissions. Once the lease has expired, etcd refuses nobody.
+    /// If etcd refuses, the file stays for a reaper with more permissions. Once the lease has expired, etcd refuses
+    /// nobody.
     async fn revoke(&mut self, DeadLease { id, identity }: &DeadLease, file: PathBuf) -> Result<(), Failure> {
         let revoke = async |mut client: Client| match client.lease_revoke(*id).await {
             Err(Error::GRpcStatus(status)) if status.message() == "etcdserver: requested lease not found" => Ok(false),

@@ -2,7 +2,8 @@
 //!
 //! 1. The command's group is not enough, because `timeout` and shells with job control make groups of their own.
 //! 2. The ids of parents are not enough either. A process forgets a parent that has ended, and a subreaper would take
-//!    its knowledge along if it were killed. So on Linux the command gets a random *mark*, which all descendants inherit.
+//!    its knowledge along if it were killed. So on Linux the command gets a random *mark*, which all descendants
+//!    inherit.
 //! 3. The mark is the soft limit `RLIMIT_LOCKS`, which has had no effect since Linux 2.4. Unlike a variable or an open
 //!    file, programs do not clear it, and everybody may read it.
 //! 4. A `tenure` below the command gives its own command another mark, and ends those processes itself.
@@ -105,8 +106,8 @@ impl Descendants {
         living
     }
 
-    /// Remembers the steps of a command that runs, in case their parents are killed. Returns when to do so again: later,
-    /// if there are many processes.
+    /// Remembers the steps of a command that runs, in case their parents are killed. Returns when to do so again:
+    /// later, if there are many processes.
     pub(crate) fn remember_steps(&self) -> Duration {
         let begun = Instant::now();
         self.find_steps();

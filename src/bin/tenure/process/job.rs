@@ -4,8 +4,8 @@
 //! Under a hold:
 //!
 //! 1. If the command ends by itself, the job is over.
-//! 2. If the command was told to end, or a signal has ended it, the job lasts until all its processes have ended. A shell
-//!    script ends at once, while the program that it has started still cleans up.
+//! 2. If the command was told to end, or a signal has ended it, the job lasts until all its processes have ended. A
+//!    shell script ends at once, while the program that it has started still cleans up.
 //! 3. [`kill_time`] says when processes are killed that do not end. The watchdog's deadline comes first.
 
 use std::fmt;
@@ -182,7 +182,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Decides whether the other processes have to end, and tells them. `fatal` is the signal that has ended the command.
+    /// Decides whether the other processes have to end, and tells them. `fatal` is the signal that has ended the
+    /// command.
     fn after_command(&mut self, fatal: Option<i32>, signals: &Signals) {
         self.had_terminal = self.take_back();
         let ended_by = |signal: &Signal| fatal == Some(signal.as_raw());
@@ -206,8 +207,8 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// After the command, waits until its other processes have ended, if they have to, or until the hold is lost. Dropping
-    /// the future loses nothing.
+    /// After the command, waits until its other processes have ended, if they have to, or until the hold is lost.
+    /// Dropping the future loses nothing.
     pub(crate) async fn rest_ended(&mut self, signals: &mut Signals) {
         let (Some(UnderHold { hold, .. }), Some(end)) = (self.under, self.end) else { return };
         while hold.is_valid() && !self.processes.have_ended() {

@@ -1,7 +1,8 @@
 //! A second process that kills the command's processes if `tenure` itself is killed or stopped.
 //!
-//! 1. The kernel's parent-death signal reaches only the command, not its children, and only if `tenure` dies. The helper
-//!    gets every renewal through a pipe. If the pipe closes, or if no renewal arrives in time, it kills the processes.
+//! 1. The kernel's parent-death signal reaches only the command, not its children, and only if `tenure` dies. The
+//!    helper gets every renewal through a pipe. If the pipe closes, or if no renewal arrives in time, it kills the
+//!    processes.
 //! 2. It starts before the command. If `tenure` is killed, the helper ends after the last process of the command.
 
 use std::env;
@@ -45,8 +46,8 @@ impl KillHelper {
         Ok(Self { process, pipe })
     }
 
-    /// Lets the helper kill the command, whose group this is, after `time`, unless this is called again before. If somebody
-    /// has killed the helper, `tenure` continues without it.
+    /// Lets the helper kill the command, whose group this is, after `time`, unless this is called again before. If
+    /// somebody has killed the helper, `tenure` continues without it.
     pub(crate) fn allow(&mut self, group: Pid, time: Duration) {
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let _ = self.pipe.write_all(&[&group.as_raw_nonzero().get().to_le_bytes()[..], &millis.to_le_bytes()].concat());

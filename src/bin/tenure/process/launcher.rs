@@ -1,5 +1,5 @@
-//! The child before it becomes the command: it is this program again. It gets the terminal and the mark for the command,
-//! can make sure that the command dies with `tenure`, and reports why the command cannot be run.
+//! The child before it becomes the command: it is this program again. It gets the terminal and the mark for the
+//! command, can make sure that the command dies with `tenure`, and reports why the command cannot be run.
 
 use std::env;
 use std::ffi::OsString;
@@ -28,8 +28,8 @@ pub(crate) fn this_program() -> io::Result<Command> {
     Ok(command)
 }
 
-/// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that started
-/// it ends.
+/// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that
+/// started it ends.
 pub(crate) fn command(
     program: &[OsString],
     descendants: &Descendants,

@@ -4,7 +4,8 @@
 //!    SIGTERM only after the command has ended, and when no parent of its members lives in another group.
 //! 2. `timeout` is the exception. It makes its group by itself, and the shell that waits for it passes nothing on.
 //! 3. A `tenure` below the command surely passes the request on, so the group of its command does not get it again.
-//! 4. A process that ignored the request gets SIGTERM after the command. One that has begun to ignore it since is cleaning up.
+//! 4. A process that ignored the request gets SIGTERM after the command. One that has begun to ignore it since is
+//!    cleaning up.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,11 +1,13 @@
 //! Finds the processes of the command that neither its group nor its mark shows, by their parents. Only on Linux.
 //!
 //! 1. A child in the session of its parent belongs where the parent does, also if `runuser` has reset its mark.
-//! 2. A child in a session of its own is a *step* if its parent plainly waits for it, as `su -c` does: the parent is in `wait`, has
-//!    no other child, and is no shell, which waits for its background jobs in the same way. Any other may be a daemon, and is spared.
-//! 3. A process forgets a parent that has ended. So what was found is remembered, with its start time, since ids are used again.
-//! 4. What a finished step has left in its session is a daemon from the next look on. Until then, the step may have ended
-//!    by the same signal as the command.
+//! 2. A child in a session of its own is a *step* if its parent plainly waits for it, as `su -c` does: the parent is in
+//!    `wait`, has no other child, and is no shell, which waits for its background jobs in the same way. Any other may
+//!    be a daemon, and is spared.
+//! 3. A process forgets a parent that has ended. So what was found is remembered, with its start time, since ids are
+//!    used again.
+//! 4. What a finished step has left in its session is a daemon from the next look on. Until then, the step may have
+//!    ended by the same signal as the command.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +26,8 @@ pub(super) struct Steps {
 }
 
 impl Steps {
-    /// Looks below the command, whose id is that of its `group`, and below what was found before. Forgets what has ended.
+    /// Looks below the command, whose id is that of its `group`, and below what was found before. Forgets what has
+    /// ended.
     pub(super) fn update(&mut self, group: Pid) {
         let refresh = |known: &Descendant| Descendant::read(known.id, Some(group)).filter(|now| now.is(known));
         let mut parents: Vec<_> = self.found.iter().filter_map(refresh).collect();
@@ -49,7 +52,8 @@ impl Steps {
         self.spared.retain(|spared| !self.found.iter().any(|found| found.is(spared)));
     }
 
-    /// Forgets the sessions of finished steps. A step that was interrupted is not finished until its parent has reaped it.
+    /// Forgets the sessions of finished steps. A step that was interrupted is not finished until its parent has reaped
+    /// it.
     pub(super) fn forget_finished(&mut self, session_of_command: i32) {
         let has_leader = |session: i32| Path::new(&format!("/proc/{session}")).exists();
         self.found.retain(|found| found.session == session_of_command || has_leader(found.session));

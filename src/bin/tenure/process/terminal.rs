@@ -102,8 +102,8 @@ impl Terminal {
     }
 }
 
-/// Returns the process group of a process, or of this one. In a PID namespace, a group from outside has no id. With `nix`,
-/// because `rustix` panics then.
+/// Returns the process group of a process, or of this one. In a PID namespace, a group from outside has no id. With
+/// `nix`, because `rustix` panics then.
 pub(crate) fn group_of(process: Option<Pid>) -> Option<Pid> {
     Pid::from_raw(unistd::getpgid(process.map(to_nix)).ok()?.as_raw())
 }

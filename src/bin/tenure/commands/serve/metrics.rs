@@ -14,7 +14,8 @@ use super::summary::{Row, Shown};
 use crate::cluster::jobs::{JobReport, JobState};
 use crate::printable::printable;
 
-/// The most series that one metric has for the names that are listed. Names or prefixes beyond that are added up under `other`.
+/// The most series that one metric has for the names that are listed. Names or prefixes beyond that are added up under
+/// `other`.
 const MAX_SERIES: usize = 100;
 
 /// Hand-offs per second are the mean of so many points of five seconds.
@@ -74,8 +75,8 @@ fn label_of(name: &str) -> String {
     name.split('\n').map(printable).collect::<Vec<_>>().join("\n")
 }
 
-/// The slashes at the beginning of a name and its first part, such as `jobs/` or `/jobs/`. Of a name with only one part,
-/// the slashes.
+/// The slashes at the beginning of a name and its first part, such as `jobs/` or `/jobs/`. Of a name with only one
+/// part, the slashes.
 fn prefix_of(name: &str) -> &str {
     let slashes = name.len() - name.trim_start_matches('/').len();
     let end = name[slashes..].find('/').map_or(slashes, |at| slashes + at + 1);

@@ -68,9 +68,9 @@ pub(super) fn routes(
         .layer(from_fn_with_state(listens_on, guard))
 }
 
-/// Tells browsers what the pages may load. Where only this machine may connect, refuses a request for a named host: a page
-/// of another site can point its own name at the loopback address, to read what is served there. Programs that send no host,
-/// such as HAProxy, are no browsers.
+/// Tells browsers what the pages may load. Where only this machine may connect, refuses a request for a named host: a
+/// page of another site can point its own name at the loopback address, to read what is served there. Programs that
+/// send no host, such as HAProxy, are no browsers.
 async fn guard(State(listens_on): State<IpAddr>, request: Request, next: Next) -> Response {
     let host = request.headers().get(HOST).map(|host| host.to_str().unwrap_or_default());
     if let Some(host) = host.filter(|host| listens_on.is_loopback() && !is_address(host)) {

@@ -27,7 +27,8 @@ impl Server {
         // Somebody else may take the port before redis-server does: then it ends, and another one is tried.
         for _ in 0..5 {
             let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-            // setpriv and the shell make way for redis-server, which then ends with the thread that spawns it, the main one.
+            // setpriv and the shell make way for redis-server, which then ends with the thread that spawns it, the main
+            // one.
             let mut command = Command::new("setpriv");
             command.args(["--pdeathsig", "KILL", "sh", "-c", r#"[ "$PPID" = "$0" ] && exec "$@""#]);
             command.arg(std::process::id().to_string()).arg("redis-server").args(["--port", &port.to_string()]);
