@@ -240,21 +240,25 @@ impl Renewals<'_> {
                 let requests = requests.clone();
                 let login = tokio::spawn(async move { requests.reauthenticate().await });
                 if let Ok(Ok(Err(refusal))) = timeout(lease.deadline().remaining() / 3, login).await {
-                    note_refusal(lease, &refusal.to_string());
+                    note_refusal(self.requests, lease, &refusal.to_string());
                 }
             }
-            Verdict::Never => note_refusal(lease, &explain(&error)),
+            Verdict::Never => note_refusal(requests, lease, &explain(&error)),
             _ => {}
         }
         StreamEnd::Broken { why: explain(&error), renewed }
     }
 }
 
-/// Warns of the first refusal in a row. Another attempt may pass: an operator can give the permission back.
-fn note_refusal(lease: &Lease, error: &str) {
+/// Warns of the first refusal in a row. Another attempt before the deadline may pass: an operator can give the
+/// permission or the password back.
+fn note_refusal(requests: &Requests, lease: &Lease, error: &str) {
+    let left = lease.deadline().remaining();
+    if let Some(transport) = &requests.transport {
+        transport.retry_login_within(left / 2);
+    }
     let is_first = lease.refused();
     if is_first {
-        let left = lease.deadline().remaining();
         tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), %error, "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
     }
 }

@@ -68,6 +68,13 @@ impl SharedLogin {
         Ok(limits.apply(self.share(&links, request)).await?.into_response())
     }
 
+    /// Lets the present pause end within `limit`, but not sooner than a first pause would.
+    pub(crate) fn shorten_pause(&self, limit: Duration) {
+        if let Some((_, until)) = &mut lock(&self.0).kept {
+            *until = (*until).min(Instant::now() + limit.max(FIRST_REFUSAL_PAUSE));
+        }
+    }
+
     async fn share(&self, links: &Links, request: Request<Bytes>) -> Result<LoginReply, Status> {
         let message = request.body().clone();
         if let Some(reply) = lock(&self.0).kept_for(&message) {
@@ -91,6 +98,7 @@ impl Logins {
     fn join_or_begin(&mut self, links: &Links, request: Request<Bytes>) -> Answer {
         self.unclaimed.retain(|_, answer| match answer.clone().now_or_never() {
             None => true,
+            Some(Ok(login)) if login.reply.is_refusal() => login.ended.elapsed() < CALL_TIMEOUT,
             Some(Ok(login)) => login.reply.is_final() && login.ended.elapsed() < LOGIN_TIMEOUT,
             Some(Err(_)) => false,
         });
