@@ -66,6 +66,10 @@ pub(crate) enum Fault {
     CostlyPasswords(Millis),
     /// All tokens are void when this ends, as with JWT after the change of a role.
     RoleChanged,
+    /// It refuses the tokens and the password, until an operator changes the password back.
+    PasswordChanged,
+    /// A login never gets an answer, as if a proxy had given it to a member that hangs.
+    SwallowsLogins,
     /// It lists the members only for a client with a token, as newer versions of etcd do.
     Secretive,
     /// A proxy gives each request of a connection to any member.

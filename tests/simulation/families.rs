@@ -525,6 +525,32 @@ fn very_slow_logins() {
     });
 }
 
+/// Nothing else fails, so only an idle etcd shows that the logins are lost.
+#[test]
+fn swallowed_logins() {
+    simulate(|plan| {
+        plan.service.has_password = true;
+        plan.service.patience = Some(LASTING_FAULT);
+        plan.deploys_after = None;
+        plan.any_size().at = 0;
+        plan.fault(ALL, 1_000, SwallowsLogins).at_most(Open, 6_500);
+    });
+}
+
+/// The password is valid again before the deadline, in a pause that would last beyond it.
+#[test]
+fn password_restored() {
+    simulate(|plan| {
+        plan.service.has_password = true;
+        plan.service.load = Load::Idle;
+        plan.deploys_after = None;
+        plan.replicas = 1;
+        plan.fault(ALL, 7_000, PasswordChanged).costs_no_lease().at_most(Logins, 10);
+        // A campaign that begins meanwhile fails, as it should.
+        plan.bounds.retain(|figure, _| ![GaveUp, NotRecovered, StaleObserver].contains(figure));
+    });
+}
+
 /// etcd's leader crashes while the passwords are checked, and the logins are lost without a word.
 #[test]
 fn lost_logins() {
@@ -545,10 +571,11 @@ fn fleet_restart() {
     simulate(|plan| _ = crash(fleet_logging_in(plan.any_size().later(4_000), 1.3), ALL, up_to(2_000)));
 }
 
+/// The replicas notice it one by one. Until a busy member has answered a probe, an idle one can get a copy.
 #[test]
 #[ignore = "long"]
 fn fleet_role_change() {
-    simulate(|plan| _ = fleet_logging_in(plan.any_size().later(4_000), 1.3).fault(ALL, 1, RoleChanged));
+    simulate(|plan| _ = fleet_logging_in(plan.any_size().later(4_000), 1.7).fault(ALL, 1, RoleChanged));
 }
 
 #[test]
@@ -556,8 +583,7 @@ fn fleet_role_change() {
 fn fleet_start() {
     simulate(|plan| {
         plan.any_size().at = 0;
-        // Those on the busiest member move to one that is done, and log in there, too.
-        fleet_logging_in(plan, 1.7);
+        fleet_logging_in(plan, 1.3);
     });
 }
 

@@ -120,6 +120,10 @@ impl Line {
         if is_stale {
             return Err(Status::unauthenticated(STALE_TOKEN));
         }
+        if method == "Authenticate" && self.has(&Fault::SwallowsLogins) {
+            replies.closed().await;
+            return Ok(());
+        }
         if !matches!(method, "Watch" | "LeaseKeepAlive") {
             // It goes on if the client has given up.
             let message = messages.next().await?;
@@ -203,6 +207,9 @@ impl Line {
     async fn log_in(self) -> Result<Bytes, Status> {
         self.admit(Kind::Read).await?;
         count(Figure::Logins);
+        if self.has(&Fault::PasswordChanged) {
+            return Err(Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password"));
+        }
         let costly = |fault: &Fault| if let Fault::CostlyPasswords(each) = *fault { Some(each) } else { None };
         let cost = look(|cluster| cluster.find(self.member, costly)).unwrap_or_else(|| fastrand::u64(60..100));
         for _ in 0..TURNS_OF_A_LOGIN {
@@ -214,7 +221,9 @@ impl Line {
 
     fn has_stale_token(self, headers: &HeaderMap) -> bool {
         let issued = headers.get("token").map(|token| token.to_str().unwrap().parse::<Millis>().unwrap());
-        issued.is_some_and(|issued| issued < look(|cluster| cluster.members[self.member].tokens_since))
+        issued.is_some_and(|issued| {
+            self.has(&Fault::PasswordChanged) || issued < look(|cluster| cluster.members[self.member].tokens_since)
+        })
     }
 
     async fn call(self, kind: Kind, path: &str, message: Bytes) -> Result<Bytes, Status> {
