@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use self::file::{LeaseFile, discard};
 use crate::client::kv::Epoch;
@@ -43,8 +43,8 @@ pub(crate) struct Lease {
     /// The history in which the lease was granted.
     epoch: Epoch,
     revoker: Revoker,
-    /// Each guard under this lease has a token.
-    pub(crate) guards: TaskTracker,
+    /// How many guards exist under this lease.
+    pub(crate) guards: watch::Sender<usize>,
     /// Its file in the [lease directory](dir), if the session has one.
     file: OnceLock<Arc<LeaseFile>>,
 }
@@ -82,7 +82,7 @@ impl Lease {
             over: CancellationToken::new(),
             epoch,
             revoker,
-            guards: TaskTracker::new(),
+            guards: watch::Sender::new(0),
             file: OnceLock::new(),
         }
     }
@@ -190,15 +190,14 @@ impl Lease {
         if !matches!(self.loss.get(), Some(Loss::Expired | Loss::Refused | Loss::Rewound)) {
             return;
         }
-        self.guards.close();
-        let guards = self.guards.clone();
+        let mut guards = self.guards.subscribe();
         let requests = self.revoker.requests.clone();
         let closing = self.revoker.closing.clone();
         let id = self.id;
         let may_have_keys = self.session_key_revision() != 0;
         let file = self.file.get().cloned();
         self.revoker.runtime.spawn(async move {
-            guards.wait().await;
+            let _ = guards.wait_for(|guards| *guards == 0).await;
             if !may_have_keys {
                 let _ = requests.call(requests.client.lease_client().revoke(id)).await;
                 return;
