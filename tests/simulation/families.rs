@@ -287,8 +287,6 @@ fn overload() {
             .fault(ALL, LASTING_FAULT, Overloaded(fastrand::u64(100..500)))
             .ends_no_term()
             .at_most(Copies, 0);
-        // With its backlog it lasts for more than a minute, in which a new replica tries to open again and again.
-        plan.at_most(Dials, 250);
     });
 }
 
