@@ -4,6 +4,7 @@ use std::future::pending;
 use std::hash::Hash;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
@@ -16,6 +17,8 @@ use crate::world::{Millis, WORLD, count, figures, look, now, peak, sleep, sleep_
 
 /// In the place of a member: an address that leads each connection to any member that listens.
 pub(crate) const BALANCER: usize = 99;
+
+pub(crate) static LAST_RETRANSMISSION: AtomicU64 = AtomicU64::new(0);
 
 /// The port tells who dials. The runtime has no driver for sockets, so nothing can leave the process.
 pub(crate) fn address(replica: usize, member: usize) -> SocketAddr {
@@ -107,6 +110,7 @@ async fn get_through(line: Line, directions: &[Direction], mut pause: Millis) {
         _ => false,
     };
     while look(|cluster| cluster.members[line.member].faults.iter().any(loses)) {
+        LAST_RETRANSMISSION.fetch_max(now() + pause, Relaxed);
         sleep(pause).await;
         pause = (2 * pause).min(30_000);
     }

@@ -1,5 +1,7 @@
 //! One run: the replicas, the faults of a plan, a calm time, and the end of all replicas.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use futures_util::future::join_all;
 use tenure::etcd_client::GetOptions;
 use tenure::testing::FakeEtcd;
@@ -7,6 +9,7 @@ use tokio::runtime::Handle;
 
 use crate::cluster::{Cluster, change, tick};
 use crate::figure::Figure;
+use crate::net::LAST_RETRANSMISSION;
 use crate::plan::{Event, Load, Plan};
 use crate::replica::{LEADER, MUTEX, Replica, USER_LEASES};
 use crate::truth::{self, FENCED_KEY, WATCHED_KEY};
@@ -57,8 +60,13 @@ pub(crate) async fn run(plan: &Plan) {
     let running: Vec<_> = replicas.iter().map(|(replica, _)| replica).filter(|it| !it.stop.is_cancelled()).collect();
     let candidates = store.get("leader/", Some(GetOptions::new().with_prefix())).await.unwrap().kvs().len();
     peak(Figure::NotRecovered, (candidates != running.len()).into());
-    for replica in running {
+    for replica in &running {
         peak(Figure::StaleObserver, (*replica.observed.lock().unwrap() != token).into());
+    }
+
+    // TCP can deliver a grant long after its session has given it up. That lease has no key, and can only expire.
+    sleep_until(LAST_RETRANSMISSION.load(Relaxed) + plan.service.ttl + 1_000).await;
+    for replica in running {
         replica.stop.cancel();
     }
     tracing::info!("all shut down");
