@@ -187,28 +187,6 @@ pub(crate) fn abandoned() -> Status {
     status
 }
 
-/// Marks the failure of a connection to where etcd has served before. So the scheme and the port are right.
-pub(crate) fn after_service(failure: Status) -> Status {
-    // A status without a source is the server's.
-    if failure.source().is_none() {
-        return failure;
-    }
-    let mut status = Status::new(failure.code(), failure.message());
-    status.set_source(std::sync::Arc::new(AfterService(failure)));
-    status
-}
-
-#[derive(thiserror::Error)]
-#[error("{}", .0.message())]
-pub(super) struct AfterService(#[source] Status);
-
-/// tonic prints this in the text of a status.
-impl fmt::Debug for AfterService {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&super::text::said(&self.0))
-    }
-}
-
 pub(super) fn is_abandoned(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<Abandoned>())
 }

@@ -1,12 +1,12 @@
 //! What a failed call says to people: what happened, and what to try.
 
 use std::error::Error as _;
-use std::io;
+use std::sync::Arc;
+use std::{fmt, io, iter};
 
 use tonic::Status;
 
 use super::remark::remark_of;
-use super::status::{AfterService, causes};
 use crate::printable::printable;
 
 /// What the client says where something else than etcd listens, or listens in another way than it was asked; and what
@@ -118,8 +118,30 @@ pub(super) fn hint(status: &Status) -> Option<&'static str> {
     let kind = status.source().map(innermost).and_then(|cause| cause.downcast_ref()).map(io::Error::kind);
     let kind = kind.map(|kind| kind.to_string()).unwrap_or_default();
     let row = HINTS.iter().find(|(part, _)| [&said, status.message(), &kind].iter().any(|text| text.contains(part)));
-    let has_served = causes(status).any(|cause| cause.is::<AfterService>());
+    let has_served = iter::successors(status.source(), |&cause| cause.source()).any(|cause| cause.is::<AfterService>());
     row.map(|(_, hint)| *hint).filter(|hint| !has_served || ![CLOSED, NO_TLS].contains(hint))
+}
+
+/// Marks the failure of a connection to where etcd has served before. So the scheme and the port are right.
+pub(crate) fn after_service(failure: Status) -> Status {
+    // A status without a source is the server's.
+    if failure.source().is_none() {
+        return failure;
+    }
+    let mut status = Status::new(failure.code(), failure.message());
+    status.set_source(Arc::new(AfterService(failure)));
+    status
+}
+
+#[derive(thiserror::Error)]
+#[error("{}", .0.message())]
+struct AfterService(#[source] Status);
+
+/// tonic prints this in the text of a status.
+impl fmt::Debug for AfterService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&said(&self.0))
+    }
 }
 
 pub(super) fn said(status: &Status) -> String {
