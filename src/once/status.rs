@@ -100,6 +100,13 @@ impl JobStatus {
         self.expires <= now.into()
     }
 
+    /// Returns whether the job has succeeded more than once. Only for the command: this is no part of the interface.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_recurred(&self) -> bool {
+        self.succeeded_before.is_some()
+    }
+
     pub(super) const EMPTY: Self = Self {
         done: None,
         succeeded: None,

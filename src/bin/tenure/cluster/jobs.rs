@@ -1,5 +1,6 @@
 //! What became of each job, from its status and the queue of its lock. No I/O: the time is an argument.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -67,10 +68,11 @@ impl Jobs {
     }
 
     /// Returns the jobs whose status has expired, with the Unix time of their last success. They are not listed any
-    /// more.
+    /// more. Recurring jobs come first, so that generated names cannot displace them. Then the newest come first.
     pub(crate) fn former(&self) -> impl Iterator<Item = (u64, &str)> {
-        let expired = self.statuses.iter().filter(|(_, status)| self.has_expired(status));
-        expired.filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))
+        let mut expired: Vec<_> = self.statuses.iter().filter(|(_, status)| self.has_expired(status)).collect();
+        expired.sort_by_key(|(name, status)| Reverse((status.has_recurred(), status.succeeded(), *name)));
+        expired.into_iter().filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -239,4 +241,21 @@ fn seconds(time: SystemTime) -> u64 {
 
 fn date(seconds: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_names_come_after_a_job_that_recurs() {
+        let mut jobs = Jobs::default();
+        let day = |day: u8| format!("2020-01-0{day}T00:00:00Z");
+        for (name, last, before) in [("monthly", 2, Some(day(1))), ("older", 3, None), ("newer", 4, None)] {
+            let status = serde_json::json!({ "expires": day(9), "succeeded": day(last), "succeeded_before": before });
+            jobs.statuses.insert(name.into(), serde_json::from_value(status).unwrap());
+        }
+        jobs.tick(SystemTime::now());
+        assert_eq!(jobs.former().map(|(_, name)| name).collect::<Vec<_>>(), ["monthly", "newer", "older"]);
+    }
 }

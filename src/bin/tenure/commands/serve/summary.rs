@@ -185,8 +185,6 @@ impl Summary {
             let (granted, remaining) = model.lease(lease)?;
             Some((format!("{lease:x}"), (remaining.as_secs(), granted.as_secs())))
         });
-        let mut former: Vec<_> = model.jobs.former().collect();
-        former.sort_by(|one, other| other.cmp(one));
         Shown {
             time: now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
             revision: model.revision,
@@ -195,7 +193,7 @@ impl Summary {
             histories: self.histories.clone(),
             leases: leases.collect(),
             findings,
-            former_jobs: former.into_iter().take(FORMER_JOBS).map(|(time, name)| (time, name.to_owned())).collect(),
+            former_jobs: model.jobs.former().take(FORMER_JOBS).map(|(time, name)| (time, name.to_owned())).collect(),
             handoffs: model.handoffs,
         }
     }
