@@ -66,7 +66,7 @@ pub(crate) enum Fault {
     CostlyPasswords(Millis),
     /// All tokens are void when this ends, as with JWT after the change of a role.
     RoleChanged,
-    /// It refuses the tokens and the password, until an operator changes the password back.
+    /// It refuses the password until an operator changes it back. The tokens stay void.
     PasswordChanged,
     /// A login never gets an answer, as if a proxy had given it to a member that hangs.
     SwallowsLogins,
@@ -148,7 +148,7 @@ impl Cluster {
         for member in members {
             let member = &mut self.members[*member];
             member.faults.remove(member.faults.iter().position(|other| other == fault).unwrap());
-            if matches!(fault, Fault::Killed | Fault::RoleChanged) {
+            if matches!(fault, Fault::Killed | Fault::RoleChanged | Fault::PasswordChanged) {
                 member.tokens_since = now();
             }
             if *fault == Fault::Killed {

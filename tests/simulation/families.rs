@@ -535,6 +535,38 @@ fn swallowed_logins() {
     });
 }
 
+/// The connection goes silent at about the time of the login, and no answer on the next one is prompt.
+#[test]
+fn distant_login() {
+    simulate(|plan| {
+        plan.service.has_password = true;
+        plan.service.load = Load::Idle;
+        plan.service.patience = Some(LASTING_FAULT);
+        plan.deploys_after = None;
+        plan.members = 1;
+        plan.replicas = 1;
+        plan.round_trip = 600;
+        plan.at = fastrand::u64(2 * plan.round_trip..3 * plan.round_trip);
+        plan.fault(ALL, 1, Forgotten).at_most(FailedOpens, 0).at_most(Open, 20_000);
+    });
+}
+
+/// The password is valid again before jeopardy, in a pause that would last beyond it.
+#[test]
+fn password_restored_early() {
+    simulate(|plan| {
+        plan.service.has_password = true;
+        plan.service.load = Load::Idle;
+        plan.deploys_after = None;
+        plan.replicas = 6;
+        plan.service.ttl = 20_000;
+        // Just before a renewal, which leaves the least time.
+        plan.at = 9_500;
+        plan.fault(ALL, 8_500, PasswordChanged).ends_no_term().at_most(Logins, 6 * 10);
+        plan.bounds.retain(|figure, _| ![GaveUp, NotRecovered, StaleObserver].contains(figure));
+    });
+}
+
 /// The password is valid again before the deadline, in a pause that would last beyond it.
 #[test]
 fn password_restored() {

@@ -255,7 +255,10 @@ impl Renewals<'_> {
 fn note_refusal(requests: &Requests, lease: &Lease, error: &str) {
     let left = lease.deadline().remaining();
     if let Some(transport) = &requests.transport {
-        transport.retry_login_within(left / 2);
+        // Terms end when jeopardy begins, and locks at the deadline. No pause may skip either moment.
+        let until_jeopardy = times::jeopardy(lease.sent(), lease.ttl).since(Moment::now());
+        let until_harm = if until_jeopardy.is_zero() { left } else { until_jeopardy };
+        transport.retry_login_within(until_harm / 2);
     }
     let is_first = lease.refused();
     if is_first {

@@ -9,6 +9,8 @@
 //! Many logins can cause an election, or make a member look as if it hangs. So 2 counts only for the first attempt, and
 //! 3 needs evidence after the first.
 
+use std::time::Duration;
+
 use etcd_client::Txn;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -92,7 +94,9 @@ async fn is_overtaken(link: &Link, links: &Links, sent: Instant) -> bool {
     let Ok(in_use) = links.link_for(RequestKind::Write, Origin::Crate).await else { return false };
     // If the check takes long, this begins a search. A client that waits for its token sends nothing else.
     in_use.health.on_request(RequestKind::Write);
-    let Ok(Ok(())) = timeout(SILENCE_THRESHOLD, in_use.check(WRITE)).await else { return false };
+    // A distant etcd never answers within the threshold. So the longer `link` is silent, the longer another may take.
+    let silence = if in_use.is(link) { Duration::ZERO } else { link.health.unanswered().silence(Instant::now()) };
+    let Ok(Ok(())) = timeout(SILENCE_THRESHOLD.max(silence / 4), in_use.check(WRITE)).await else { return false };
     in_use.is(link) || link.is_worse(&in_use, WRITE, SILENCE_THRESHOLD).await.unwrap_or(false)
 }
 
