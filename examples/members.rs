@@ -55,7 +55,11 @@ async fn main() -> anyhow::Result<()> {
     println!("{} instances have started", balancer.group("examples/search").wait_for(3).await?.len());
     // One of them loses its database, and says so.
     let (member, _) = &instances[1];
-    member.update(serde_json::to_vec(&Instance { address: "10.0.0.7:8082".into(), healthy: false })?).await?;
+    let sick = serde_json::to_vec(&Instance { address: "10.0.0.7:8082".into(), healthy: false })?;
+    // No `?` here: `update` fails in an outage, and a return would drop the member.
+    if let Err(error) = member.update(sick).await {
+        eprintln!("the new value is not confirmed: {error}");
+    }
     tokio::time::timeout(Duration::from_secs(60), balancing).await???;
 
     for (member, session) in instances {

@@ -26,9 +26,15 @@ async fn main() -> anyhow::Result<()> {
     let ready = async move || if health.borrow().is_safe() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     tokio::spawn(axum::serve(listener, Router::new().route("/ready", get(ready))).into_future());
 
-    let led = session.election("scheduler").try_run(address, shutdown()?, lead).await;
-    session.close().await?;
-    led?
+    // A write can fail in an outage of etcd. That ends the term, and the replica campaigns again.
+    let work = async |term| {
+        if let Err(error) = lead(term).await {
+            eprintln!("the term has failed: {error:#}");
+        }
+    };
+    let led = session.election("scheduler").run(address, shutdown()?, work).await;
+    let closed = session.close().await;
+    Ok(led.and(closed)?)
 }
 
 /// The work of one term. It is dropped when the term ends.

@@ -28,7 +28,10 @@ use crate::telemetry::warn_of_repeated_namespace;
 /// # let etcd = tenure::testing::Etcd::start().await?;
 /// # let session = tenure::Session::open(etcd.client().await?).await?;
 /// let registration = session.register("services/search/10.0.0.7:8080", r#"{"zone":"a"}"#).await?;
-/// registration.update(r#"{"zone":"a","draining":true}"#).await?;
+/// // No `?` here: `update` fails in an outage, and a return would drop the registration.
+/// if let Err(error) = registration.update(r#"{"zone":"a","draining":true}"#).await {
+///     eprintln!("the new value is not confirmed: {error}");
+/// }
 /// registration.withdraw().await?;
 /// # session.close().await?;
 /// # Ok(())

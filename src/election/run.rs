@@ -173,7 +173,10 @@ impl Election {
     /// # async fn database_answers() -> bool { true }
     /// # async fn check_health(election: tenure::Election) -> tenure::Result<()> {
     /// if !database_answers().await {
-    ///     election.step_down().await?;
+    ///     // No `?` here: the call can fail in an outage, and your checks have to go on.
+    ///     if let Err(error) = election.step_down().await {
+    ///         eprintln!("the term has ended anyway: {error}");
+    ///     }
     /// }
     /// # Ok(())
     /// # }

@@ -131,7 +131,7 @@ fn a_program_without_async_code_locks() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_whose_step_hangs_makes_room() -> Result<()> {
-    async fn step(begun: &Notify, _: &Leadership) {
+    async fn step(begun: &Notify, _: &Leadership) -> Result<()> {
         begun.notify_one();
         pending().await
     }
