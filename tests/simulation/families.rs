@@ -559,10 +559,10 @@ fn password_restored_early() {
         plan.service.load = Load::Idle;
         plan.deploys_after = None;
         plan.replicas = 6;
-        plan.service.ttl = 20_000;
+        plan.service.ttl = 16_000;
         // Just before a renewal, which leaves the least time.
-        plan.at = 9_500;
-        plan.fault(ALL, 8_500, PasswordChanged).ends_no_term().at_most(Logins, 6 * 10);
+        plan.at = 7_500;
+        plan.fault(ALL, 6_700, PasswordChanged).ends_no_term().at_most(Logins, 6 * 10);
         plan.bounds.retain(|figure, _| ![GaveUp, NotRecovered, StaleObserver].contains(figure));
     });
 }
