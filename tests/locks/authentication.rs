@@ -208,9 +208,11 @@ async fn many_calls_with_an_expired_token_fetch_few_new_ones() -> TestResult {
         let options = ConnectOptions::new().with_user("user", "user");
         let client = Client::connect(world.etcd.endpoints(), Some(options)).await?;
         let session = Session::builder(client).ttl(LONG).open().await?;
-        expire_tokens(world).await?;
         let logins = async || world.metric("grpc_server_handled_total", "grpc_method=\"Authenticate\"").await;
-        let (before, mut locking) = (logins().await, JoinSet::new());
+        // The session may still be opening its streams, and then logs in at once. So the count begins first.
+        let before = logins().await;
+        expire_tokens(world).await?;
+        let mut locking = JoinSet::new();
         for n in 0..40 {
             let mutex = session.mutex(format!("ours/{n}"));
             locking.spawn(async move { mutex.lock().await?.unlock().await });
@@ -218,7 +220,8 @@ async fn many_calls_with_an_expired_token_fetch_few_new_ones() -> TestResult {
         while let Some(unlocked) = soon("an answer", locking.join_next()).await {
             unlocked??;
         }
-        let logins = logins().await - before;
+        let by_root = 1.0;
+        let logins = logins().await - before - by_root;
         assert!((1.0..=4.0).contains(&logins), "{logins}");
         drop(session);
         disable_auth(world).await
