@@ -547,7 +547,7 @@ fn distant_login() {
         plan.replicas = 1;
         plan.round_trip = 600;
         plan.at = fastrand::u64(2 * plan.round_trip..3 * plan.round_trip);
-        plan.fault(ALL, 1, Forgotten).at_most(FailedOpens, 0).at_most(Open, 20_000);
+        plan.fault(ALL, 1, Forgotten).at_most(FailedOpens, 0).at_most(Open, 10_500);
     });
 }
 

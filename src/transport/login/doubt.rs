@@ -9,8 +9,6 @@
 //! Many logins can cause an election, or make a member look as if it hangs. So 2 counts only for the first attempt, and
 //! 3 needs evidence after the first.
 
-use std::time::Duration;
-
 use etcd_client::Txn;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -94,10 +92,21 @@ async fn is_overtaken(link: &Link, links: &Links, sent: Instant) -> bool {
     let Ok(in_use) = links.link_for(RequestKind::Write, Origin::Crate).await else { return false };
     // If the check takes long, this begins a search. A client that waits for its token sends nothing else.
     in_use.health.on_request(RequestKind::Write);
-    // A distant etcd never answers within the threshold. So the longer `link` is silent, the longer another may take.
-    let silence = if in_use.is(link) { Duration::ZERO } else { link.health.unanswered().silence(Instant::now()) };
-    let Ok(Ok(())) = timeout(SILENCE_THRESHOLD.max(silence / 4), in_use.check(WRITE)).await else { return false };
-    in_use.is(link) || link.is_worse(&in_use, WRITE, SILENCE_THRESHOLD).await.unwrap_or(false)
+    if in_use.is(link) {
+        return matches!(timeout(SILENCE_THRESHOLD, in_use.check(WRITE)).await, Ok(Ok(())));
+    }
+
+    // A distant etcd never answers within the threshold.
+    let limit = SILENCE_THRESHOLD.max(link.health.round_trip() + HEAD_START);
+    let asked = Instant::now();
+    let Ok(Ok(())) = timeout(limit, in_use.check(WRITE)).await else { return false };
+
+    // A comparison takes three more round trips. It shows nothing new if `link` has been silent for that long.
+    let silence = link.health.unanswered().silence(Instant::now());
+    if silence > 3 * asked.elapsed() + SILENCE_THRESHOLD {
+        return true;
+    }
+    link.is_worse(&in_use, WRITE, SILENCE_THRESHOLD).await.unwrap_or(false)
 }
 
 /// Returns the Raft term. Each member answers an empty transaction by itself, and without a login.
