@@ -111,6 +111,27 @@ async fn names_without_an_address_harm_nothing() {
     assert_eq!(hanging.load(SeqCst), before + 1);
 }
 
+/// The old host has vanished. A listener with a full backlog stands in for it, because it drops new connections, too.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_member_that_moves_is_found_during_a_long_dial() {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let vanished = socket.local_addr().unwrap();
+    let _listener = socket.listen(0).unwrap();
+    let _fills_backlog = tokio::net::TcpStream::connect(vanished).await.unwrap();
+
+    let etcd = Etcd::start().await.unwrap();
+    let (found, has_moved) = (addresses(&etcd), AtomicBool::new(false));
+    let lookup: Lookup = Arc::new(move |_, _| {
+        let answer = if has_moved.swap(true, SeqCst) { found.clone() } else { vec![vanished] };
+        std::future::ready(Ok(answer)).boxed()
+    });
+    let options = connect_options().with_connect_timeout(10 * LIMIT);
+    let route = Route::new(["etcd.example:2379".to_owned()].into(), Options::Fixed(options.clone().into()), lookup);
+    put(&Transport::of(route.into()).client(options).await.unwrap()).await;
+}
+
 /// The name server fails together with a member.
 #[tokio::test]
 async fn earlier_addresses_are_used_with_proof_while_a_name_cannot_be_resolved() {

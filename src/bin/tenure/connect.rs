@@ -17,10 +17,6 @@ use crate::process::terminal;
 /// How often a request may fail. A connection can break under it, and an election takes a moment.
 const MAX_REQUEST_TRIES: u32 = 5;
 
-/// A longer `--dial-timeout` is divided into attempts of this length, or of a longer `--command-timeout`. Names are
-/// resolved again only after an attempt has failed, so one long attempt would miss a member that has moved.
-const DIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A client, which connects with its first call. With a password, it logs in at once.
 pub(crate) async fn client(common: &Common) -> Result<Client, Failure> {
     tenure::connect_client(&common.endpoints, options(common)?).await.map_err(|error| failure(common, error))
@@ -127,7 +123,7 @@ fn options(common: &Common) -> Result<impl Fn() -> io::Result<ConnectOptions> + 
 
 fn read_options(common: &Common) -> Result<ConnectOptions, Failure> {
     let mut options = tenure::connect_options()
-        .with_connect_timeout(attempt_timeout(common))
+        .with_connect_timeout(common.dial_timeout)
         .with_timeout(common.command_timeout)
         .with_keep_alive(common.etcdctl.ping_period, common.etcdctl.ping_limit);
     if let Some((user, password)) = credentials(common) {
@@ -163,24 +159,4 @@ fn tls(common: &Common) -> Result<Option<TlsOptions>, Failure> {
         _ => return Err(Failure::new(USAGE, "--cert and --key belong together")),
     }
     Ok(Some(tls))
-}
-
-fn attempt_timeout(common: &Common) -> Duration {
-    common.dial_timeout.min(common.command_timeout.max(DIAL_ATTEMPT_TIMEOUT))
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use super::*;
-    use crate::args::Arguments;
-
-    #[test]
-    fn a_long_wait_for_etcd_is_divided_into_attempts() {
-        for (dial, request, attempt) in [("2s", "5s", 2), ("10m", "5s", 5), ("10m", "1s", 5), ("10m", "30s", 30)] {
-            let line = ["tenure", "ls", "--dial-timeout", dial, "--command-timeout", request];
-            assert_eq!(attempt_timeout(&Arguments::parse_from(line).common), Duration::from_secs(attempt));
-        }
-    }
 }

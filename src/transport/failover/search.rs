@@ -36,6 +36,10 @@ use crate::transport::times::{HEAD_START, RETRY_INTERVAL};
 /// How long the given endpoints are asked alone, unless a member is in use and has failed.
 const GIVEN_HEAD_START: Duration = Duration::from_secs(1);
 
+/// With a long connect timeout, one dial can keep a search open for minutes, while members move or come back. So the
+/// search resolves the names and dials again at least this often.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Who says that a member is at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
@@ -74,7 +78,7 @@ pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
         return Ok(old);
     }
     let valid = route.settings.read().await.map_err(unreachable)?;
-    let mut search = Search {
+    let search = Search {
         dials,
         options: &valid.options,
         member_list: route.members.member_list(),
@@ -86,15 +90,14 @@ pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
         redials: Attempts::new(),
         errors: Vec::new(),
     };
-    for endpoint in route.settings.endpoints(given, &valid) {
-        search.resolve(endpoint, Source::Given);
-    }
-    search.run().await
+    search.run(&route.settings.endpoints(given, &valid)).await
 }
 
 impl<'a> Search<'a> {
-    async fn run(mut self) -> Result<Link, Status> {
+    async fn run(mut self, given: &[Endpoint]) -> Result<Link, Status> {
+        self.add_given(given);
         let begun = Instant::now();
+        let mut next_lookup = begun + REFRESH_INTERVAL;
         let mut next_dial = begun + HEAD_START;
         // If the member in use has failed, it may be the only given one. A head start would then only delay the
         // failover.
@@ -131,6 +134,12 @@ impl<'a> Search<'a> {
                     others_at = None;
                     self.add_advertised();
                 }
+                // Only while a dial is open: slow look-ups must not keep the search alive.
+                () = sleep_until(next_lookup), if !self.first_attempts.is_empty() => {
+                    self.add_given(given);
+                    self.add_advertised();
+                    next_lookup = Instant::now() + REFRESH_INTERVAL;
+                }
 
                 // Nobody has answered yet: dial one more address, or one again.
                 () = sleep_until(next_dial), if !self.candidates.is_empty() => {
@@ -142,7 +151,7 @@ impl<'a> Search<'a> {
                     if let Some(dial) = self.dials.next_redial(&mut self.dialled) {
                         self.redials.push(self.attempt(dial));
                         let balancers = if self.dials.may_be_balanced() { self.dialled.len() } else { 1 };
-                        redial_pause += redial_pause.mul_f64(balancers as f64 / 3.0);
+                        redial_pause = redial_pause.mul_f64(1.0 + balancers as f64 / 3.0).min(REFRESH_INTERVAL);
                     }
                     next_redial = Instant::now() + redial_pause;
                 }
@@ -181,11 +190,16 @@ impl<'a> Search<'a> {
             |at: &SocketAddr| self.member_list.as_ref().is_some_and(|member_list| member_list.can_be_at(at.ip()));
         let identity = || self.identity.clone().expect("nothing that was learned takes part without it");
         for at in found.into_iter().filter(|at| source == Source::Given || can_be_at(at)) {
-            self.candidates.push(Dial {
-                at,
-                endpoint: endpoint.clone(),
-                identity: (source == Source::Learned).then(identity),
-            });
+            let dial = Dial { at, endpoint: endpoint.clone(), identity: (source == Source::Learned).then(identity) };
+            if !self.has_dialled(&dial) {
+                self.candidates.push(dial);
+            }
+        }
+    }
+
+    fn add_given(&mut self, given: &[Endpoint]) {
+        for endpoint in given {
+            self.resolve(endpoint.clone(), Source::Given);
         }
     }
 
@@ -203,8 +217,7 @@ impl<'a> Search<'a> {
         let rank = |dial: &Dial| (is_in_use(dial), dial.identity.is_some(), members.rank(dial.at));
         while let Some((best, _)) = self.candidates.iter().enumerate().min_by_key(|(_, dial)| rank(dial)) {
             let dial = Arc::new(self.candidates.swap_remove(best));
-            let is_same = |earlier: &Dial| earlier.at == dial.at && earlier.endpoint.uri() == dial.endpoint.uri();
-            if self.dialled.iter().any(|earlier| is_same(earlier) && earlier.identity.is_none()) {
+            if self.has_dialled(&dial) {
                 continue;
             }
             self.dialled.push_back(dial.clone());
@@ -212,6 +225,12 @@ impl<'a> Search<'a> {
                 return self.first_attempts.push(self.attempt(dial));
             }
         }
+    }
+
+    /// A dial that needed a proof does not count for one that needs none.
+    fn has_dialled(&self, dial: &Dial) -> bool {
+        let is_same = |earlier: &Dial| earlier.at == dial.at && earlier.endpoint.uri() == dial.endpoint.uri();
+        self.dialled.iter().any(|earlier| is_same(earlier) && (earlier.identity.is_none() || dial.identity.is_some()))
     }
 
     fn attempt(&self, dial: Arc<Dial>) -> BoxFuture<'a, Result<Link, Status>> {
