@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
 use etcd_client::proto::PbResponseHeader;
 use tokio::sync::{Notify, watch};
@@ -35,7 +34,6 @@ pub(crate) struct LinkHealth {
     pub(crate) is_dead: watch::Sender<bool>,
     /// When the last write was sent that was answered promptly.
     prompt_write: watch::Sender<Option<Instant>>,
-    quickest_check: Mutex<Option<Duration>>,
     /// The id of the member in the last reply, or 0.
     member: AtomicU64,
     pub(crate) spread: Spread,
@@ -55,17 +53,6 @@ impl LinkHealth {
         if last != 0 && header.member_id != 0 && last != header.member_id {
             self.spread.note();
         }
-    }
-
-    /// Notes how long the member `took` to serve a health check.
-    pub(crate) fn note_check(&self, took: Duration) {
-        let mut quickest = lock(&self.quickest_check);
-        *quickest = Some(quickest.map_or(took, |quickest| quickest.min(took)));
-    }
-
-    /// Returns an estimate of the round trip. Load delays some health checks, and distance all of them.
-    pub(crate) fn round_trip(&self) -> Duration {
-        lock(&self.quickest_check).unwrap_or_default()
     }
 
     /// Notes the answer to a write that was `sent` then.

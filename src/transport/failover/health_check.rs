@@ -71,7 +71,6 @@ impl Link {
                 StatusClass::Broken => return Err(unreachable(status)),
             },
         }
-        self.health.note_check(sent.elapsed());
         self.health.on_response(kind);
         Ok(())
     }

@@ -96,14 +96,14 @@ async fn is_overtaken(link: &Link, links: &Links, sent: Instant) -> bool {
         return matches!(timeout(SILENCE_THRESHOLD, in_use.check(WRITE)).await, Ok(Ok(())));
     }
 
-    // A distant etcd never answers within the threshold.
-    let limit = SILENCE_THRESHOLD.max(link.health.round_trip() + HEAD_START);
+    // A distant member never answers within the threshold. So the longer `link` is silent, the longer another may take.
+    // With a quarter instead of an eighth, busy members get copies.
+    let silence = || link.health.unanswered().silence(Instant::now());
     let asked = Instant::now();
-    let Ok(Ok(())) = timeout(limit, in_use.check(WRITE)).await else { return false };
+    let Ok(Ok(())) = timeout(SILENCE_THRESHOLD.max(silence() / 8), in_use.check(WRITE)).await else { return false };
 
     // A comparison takes three more round trips. It shows nothing new if `link` has been silent for that long.
-    let silence = link.health.unanswered().silence(Instant::now());
-    if silence > 3 * asked.elapsed() + SILENCE_THRESHOLD {
+    if silence() > 3 * asked.elapsed() + SILENCE_THRESHOLD {
         return true;
     }
     link.is_worse(&in_use, WRITE, SILENCE_THRESHOLD).await.unwrap_or(false)
