@@ -111,25 +111,52 @@ async fn names_without_an_address_harm_nothing() {
     assert_eq!(hanging.load(SeqCst), before + 1);
 }
 
-/// The old host has vanished. A listener with a full backlog stands in for it, because it drops new connections, too.
+/// Returns a client with a long connect timeout. `look_up` gets the address of a host that has vanished. A listener
+/// with a full backlog stands in for it, and drops new connections while the caller keeps the second value.
 #[cfg(target_os = "linux")]
-#[tokio::test]
-async fn a_member_that_moves_is_found_during_a_long_dial() {
+async fn beside_vanished_host(
+    look_up: impl Fn(SocketAddr) -> Vec<SocketAddr> + Send + Sync + 'static,
+) -> (Client, impl Sized) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let vanished = socket.local_addr().unwrap();
-    let _listener = socket.listen(0).unwrap();
-    let _fills_backlog = tokio::net::TcpStream::connect(vanished).await.unwrap();
+    let listener = socket.listen(0).unwrap();
+    let fills_backlog = tokio::net::TcpStream::connect(vanished).await.unwrap();
 
-    let etcd = Etcd::start().await.unwrap();
-    let (found, has_moved) = (addresses(&etcd), AtomicBool::new(false));
-    let lookup: Lookup = Arc::new(move |_, _| {
-        let answer = if has_moved.swap(true, SeqCst) { found.clone() } else { vec![vanished] };
-        std::future::ready(Ok(answer)).boxed()
-    });
+    let lookup: Lookup = Arc::new(move |_, _| std::future::ready(Ok(look_up(vanished))).boxed());
     let options = connect_options().with_connect_timeout(10 * LIMIT);
     let route = Route::new(["etcd.example:2379".to_owned()].into(), Options::Fixed(options.clone().into()), lookup);
-    put(&Transport::of(route.into()).client(options).await.unwrap()).await;
+    (Transport::of(route.into()).client(options).await.unwrap(), (listener, fills_backlog))
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_member_that_moves_is_found_during_a_long_dial() {
+    let etcd = Etcd::start().await.unwrap();
+    let (found, has_moved) = (addresses(&etcd), AtomicBool::new(false));
+    let look_up = move |vanished| if has_moved.swap(true, SeqCst) { found.clone() } else { vec![vanished] };
+    let (client, _host) = beside_vanished_host(look_up).await;
+    put(&client).await;
+}
+
+/// It closes each connection. Pauses that only grow would allow 14 dials in that time.
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn a_member_that_is_down_is_dialled_often_during_a_long_dial() {
+    let down = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let at = down.local_addr().unwrap();
+    let (mut client, _host) = beside_vanished_host(move |vanished| vec![vanished, at]).await;
+    let mut dials = 0;
+    let count = async {
+        while down.accept().await.is_ok() {
+            dials += 1;
+        }
+    };
+    tokio::select! {
+        outcome = client.get("key", None) => panic!("the search has ended: {outcome:?}"),
+        _ = timeout(5 * LIMIT, count) => {}
+    }
+    assert!(dials >= 50, "{dials}");
 }
 
 /// The name server fails together with a member.

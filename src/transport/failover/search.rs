@@ -36,9 +36,12 @@ use crate::transport::times::{HEAD_START, RETRY_INTERVAL};
 /// How long the given endpoints are asked alone, unless a member is in use and has failed.
 const GIVEN_HEAD_START: Duration = Duration::from_secs(1);
 
-/// With a long connect timeout, one dial can keep a search open for minutes, while members move or come back. So the
-/// search resolves the names and dials again at least this often.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a search resolves the names again. With a long connect timeout, one dial can keep it open for minutes, and
+/// a member may move meanwhile.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The longest pause between two redials. Without it, such a search would find a restarted member minutes late.
+const LONGEST_REDIAL_PAUSE: Duration = Duration::from_secs(5);
 
 /// Who says that a member is at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +100,7 @@ impl<'a> Search<'a> {
     async fn run(mut self, given: &[Endpoint]) -> Result<Link, Status> {
         self.add_given(given);
         let begun = Instant::now();
-        let mut next_lookup = begun + REFRESH_INTERVAL;
+        let mut next_lookup = begun + LOOKUP_INTERVAL;
         let mut next_dial = begun + HEAD_START;
         // If the member in use has failed, it may be the only given one. A head start would then only delay the
         // failover.
@@ -138,7 +141,7 @@ impl<'a> Search<'a> {
                 () = sleep_until(next_lookup), if !self.first_attempts.is_empty() => {
                     self.add_given(given);
                     self.add_advertised();
-                    next_lookup = Instant::now() + REFRESH_INTERVAL;
+                    next_lookup = Instant::now() + LOOKUP_INTERVAL;
                 }
 
                 // Nobody has answered yet: dial one more address, or one again.
@@ -151,7 +154,7 @@ impl<'a> Search<'a> {
                     if let Some(dial) = self.dials.next_redial(&mut self.dialled) {
                         self.redials.push(self.attempt(dial));
                         let balancers = if self.dials.may_be_balanced() { self.dialled.len() } else { 1 };
-                        redial_pause = redial_pause.mul_f64(1.0 + balancers as f64 / 3.0).min(REFRESH_INTERVAL);
+                        redial_pause = redial_pause.mul_f64(1.0 + balancers as f64 / 3.0).min(LONGEST_REDIAL_PAUSE);
                     }
                     next_redial = Instant::now() + redial_pause;
                 }
