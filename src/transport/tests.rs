@@ -111,22 +111,26 @@ async fn names_without_an_address_harm_nothing() {
     assert_eq!(hanging.load(SeqCst), before + 1);
 }
 
-/// Returns a client with a long connect timeout. `look_up` gets the address of a host that has vanished. A listener
-/// with a full backlog stands in for it, and drops new connections while the caller keeps the second value.
+/// Returns an address that drops new connections while the caller keeps the second value: its backlog is full.
 #[cfg(target_os = "linux")]
-async fn beside_vanished_host(
-    look_up: impl Fn(SocketAddr) -> Vec<SocketAddr> + Send + Sync + 'static,
-) -> (Client, impl Sized) {
+async fn vanished_host() -> (SocketAddr, impl Sized) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let vanished = socket.local_addr().unwrap();
     let listener = socket.listen(0).unwrap();
     let fills_backlog = tokio::net::TcpStream::connect(vanished).await.unwrap();
+    (vanished, (listener, fills_backlog))
+}
 
-    let lookup: Lookup = Arc::new(move |_, _| std::future::ready(Ok(look_up(vanished))).boxed());
-    let options = connect_options().with_connect_timeout(10 * LIMIT);
+#[cfg(target_os = "linux")]
+async fn with_connect_timeout(
+    limit: Duration,
+    look_up: impl Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
+) -> Client {
+    let lookup: Lookup = Arc::new(move |_, _| std::future::ready(Ok(look_up())).boxed());
+    let options = connect_options().with_connect_timeout(limit);
     let route = Route::new(["etcd.example:2379".to_owned()].into(), Options::Fixed(options.clone().into()), lookup);
-    (Transport::of(route.into()).client(options).await.unwrap(), (listener, fills_backlog))
+    Transport::of(route.into()).client(options).await.unwrap()
 }
 
 #[cfg(target_os = "linux")]
@@ -134,8 +138,9 @@ async fn beside_vanished_host(
 async fn a_member_that_moves_is_found_during_a_long_dial() {
     let etcd = Etcd::start().await.unwrap();
     let (found, has_moved) = (addresses(&etcd), AtomicBool::new(false));
-    let look_up = move |vanished| if has_moved.swap(true, SeqCst) { found.clone() } else { vec![vanished] };
-    let (client, _host) = beside_vanished_host(look_up).await;
+    let (vanished, _host) = vanished_host().await;
+    let look_up = move || if has_moved.swap(true, SeqCst) { found.clone() } else { vec![vanished] };
+    let client = with_connect_timeout(10 * LIMIT, look_up).await;
     put(&client).await;
 }
 
@@ -145,7 +150,8 @@ async fn a_member_that_moves_is_found_during_a_long_dial() {
 async fn a_member_that_is_down_is_dialled_often_during_a_long_dial() {
     let down = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = down.local_addr().unwrap();
-    let (mut client, _host) = beside_vanished_host(move |vanished| vec![vanished, at]).await;
+    let (vanished, _host) = vanished_host().await;
+    let mut client = with_connect_timeout(10 * LIMIT, move || vec![vanished, at]).await;
     let mut dials = 0;
     let count = async {
         while down.accept().await.is_ok() {
@@ -157,6 +163,16 @@ async fn a_member_that_is_down_is_dialled_often_during_a_long_dial() {
         _ = timeout(5 * LIMIT, count) => {}
     }
     assert!(dials >= 50, "{dials}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(start_paused = true)]
+async fn a_search_ends_although_each_look_up_gives_a_new_address() {
+    let hosts = futures_util::future::join_all((0..20).map(|_| vanished_host())).await;
+    let next = AtomicUsize::new(0);
+    let limit = Duration::from_secs(12);
+    let mut client = with_connect_timeout(limit, move || vec![hosts[next.fetch_add(1, SeqCst)].0]).await;
+    timeout(2 * limit, client.get("key", None)).await.expect("the search ends").unwrap_err();
 }
 
 /// The name server fails together with a member.

@@ -101,6 +101,7 @@ impl<'a> Search<'a> {
         self.add_given(given);
         let begun = Instant::now();
         let mut next_lookup = begun + LOOKUP_INTERVAL;
+        let connect_timeout = given.first().and_then(Endpoint::get_connect_timeout).unwrap_or_default();
         let mut next_dial = begun + HEAD_START;
         // If the member in use has failed, it may be the only given one. A head start would then only delay the
         // failover.
@@ -111,6 +112,8 @@ impl<'a> Search<'a> {
         let mut next_redial = begun + redial_pause;
 
         while !self.is_at_the_end() {
+            // Neither slow look-ups nor ever new addresses may keep the search open.
+            let looks_up_again = !self.first_attempts.is_empty() && next_lookup - begun < connect_timeout;
             tokio::select! {
                 biased;
                 // The first member that serves wins. After a failure, the next one need not wait.
@@ -137,8 +140,7 @@ impl<'a> Search<'a> {
                     others_at = None;
                     self.add_advertised();
                 }
-                // Only while a dial is open: slow look-ups must not keep the search alive.
-                () = sleep_until(next_lookup), if !self.first_attempts.is_empty() => {
+                () = sleep_until(next_lookup), if looks_up_again => {
                     self.add_given(given);
                     self.add_advertised();
                     next_lookup = Instant::now() + LOOKUP_INTERVAL;
