@@ -83,3 +83,15 @@ tests:
           - { labels: '{name="lock"}', value: 1 }
           - { labels: '{name="hanging"}', value: 1 }
           - { labels: '{prefix="mixed/"}', value: 1 }
+
+  - name: the expression of docs/guide/observability.md finds an election without a leader, also without a series
+    interval: 1m
+    input_series:
+      - { series: 'tenure_leading{instance="a",name="scheduler"}', values: 1 0 0 stale }
+      - { series: 'tenure_leading{instance="b",name="scheduler"}', values: 0 0 1 stale }
+      - { series: 'tenure_leading{instance="c",name="other"}', values: 1x3 }
+    promql_expr_test:
+      - { expr: &leaderless '(sum(tenure_leading{name="scheduler"}) or vector(0)) == 0', eval_time: 0m }
+      - { expr: *leaderless, eval_time: 1m, exp_samples: [{ labels: '{}', value: 0 }] }
+      - { expr: *leaderless, eval_time: 2m }
+      - { expr: *leaderless, eval_time: 3m, exp_samples: [{ labels: '{}', value: 0 }] }
