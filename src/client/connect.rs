@@ -17,7 +17,7 @@ use crate::backoff;
 use crate::error::{Error, Result, Verdict, verdict};
 use crate::transport::discovery::address;
 use crate::transport::warnings::Opening;
-use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, invalid};
+use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, has_openssl, invalid};
 use etcd_client::{self, Client, ConnectOptions};
 
 /// The time limit for the first look-up of the endpoints' names. The system waits 5 s for each name server that is
@@ -138,12 +138,6 @@ impl Target {
         let client = client.map_err(|error| Error::from(error).at(&names))?;
         Ok(Connected { client, endpoints: names, transport: None })
     }
-}
-
-/// Whether the program has switched on etcd-client's feature `tls-openssl`. Then only the client's own connections
-/// speak TLS. It has no other way to tell.
-fn has_openssl() -> bool {
-    format!("{:?}", ConnectOptions::new()).contains("otls")
 }
 
 /// Connects over `transport`. If the options have a user, waits until etcd has accepted the password.

@@ -132,3 +132,10 @@ pub(super) fn way_is_back() {
 fn at(endpoints: &str, reason: &str) -> String {
     Error::from_message(Code::Unavailable, reason).at(endpoints).to_string()
 }
+
+pub(super) fn unreadable_option(name: &str) {
+    tracing::warn!(
+        target: TARGET,
+        "cannot read the connect option `{name}` from this version of etcd-client: slow logins may time out"
+    );
+}

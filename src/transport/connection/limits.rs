@@ -10,6 +10,7 @@ use tonic::transport::Endpoint;
 use tower::BoxError;
 
 use super::pings::PingTimes;
+use crate::transport::options_text::{OptionsText, has_user};
 use crate::transport::times::LOGIN_TIMEOUT;
 
 /// A limit that is `None` here stays with tonic.
@@ -20,18 +21,13 @@ pub(crate) struct LinkLimits {
 }
 
 impl LinkLimits {
-    /// etcd-client shows the options only in the text of `Debug`. The password comes first there, and may contain
-    /// anything.
     pub(crate) fn of(options: &ConnectOptions) -> Self {
-        let text = format!("{options:?}");
-        if text.starts_with("ConnectOptions { user: None") {
+        if !has_user(options) {
             return Self::default();
         }
-        let pings = field(&text, "keep_alive").and_then(|times| {
-            let (interval, timeout) = times.strip_prefix('(')?.split_once(", ")?;
-            Some(PingTimes { interval: duration(interval)?, timeout: duration(timeout)? })
-        });
-        Self { request: field(&text, "timeout").and_then(duration), pings }
+        let text = OptionsText::of(options);
+        let pings = text.keep_alive().map(|(interval, timeout)| PingTimes { interval, timeout });
+        Self { request: text.timeout(), pings }
     }
 
     /// Takes these limits away from tonic.
@@ -56,20 +52,6 @@ impl LinkLimits {
         };
         outcome.map_err(Into::into)
     }
-}
-
-/// Returns `5s` for the field `timeout: Some(5s)`.
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = text.rsplit_once(&format!(", {name}: "))?;
-    rest.strip_prefix("Some(")?.split(')').next()
-}
-
-fn duration(text: &str) -> Option<Duration> {
-    let seconds = match text.strip_suffix("ms") {
-        Some(millis) => millis.parse::<f64>().ok()? / 1e3,
-        None => text.strip_suffix('s')?.parse().ok()?,
-    };
-    Duration::try_from_secs_f64(seconds).ok()
 }
 
 #[cfg(test)]
