@@ -57,6 +57,8 @@ pub(crate) fn translate(response: Response<Body>) -> Response<Body> {
         Some(status) if status.code() == Code::Unauthenticated => Status::permission_denied(status.message()),
         Some(_) => return response,
         None if is_grpc(&response) => return response,
+        // With TLS, a member that shuts down ends its open requests like this. It may have applied them.
+        None if is_empty(&response) => Status::unavailable("an empty answer, as from a member that shuts down"),
         None => of_page(response.status()),
     };
     status.into_http()
@@ -65,6 +67,10 @@ pub(crate) fn translate(response: Response<Body>) -> Response<Body> {
 fn is_grpc(response: &Response<Body>) -> bool {
     let content = response.headers().get(CONTENT_TYPE);
     response.status() == StatusCode::OK && content.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+fn is_empty(response: &Response<Body>) -> bool {
+    response.status() == StatusCode::OK && !response.headers().contains_key(CONTENT_TYPE)
 }
 
 fn of_page(status: StatusCode) -> Status {
