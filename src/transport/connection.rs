@@ -8,6 +8,7 @@ pub(super) mod link;
 pub(super) mod pings;
 #[cfg(feature = "_simulation")]
 pub(crate) mod pipes;
+mod refusal;
 pub(super) mod request_kind;
 pub(super) mod socket;
 pub(super) mod status_class;

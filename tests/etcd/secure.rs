@@ -308,3 +308,14 @@ async fn a_wrong_certificate_is_never_transient_although_a_member_is_down() -> T
     }
     Ok(())
 }
+
+/// With TLS, etcd says in the trailers that authentication is off.
+#[tokio::test]
+async fn a_password_is_no_error_with_tls_while_authentication_is_off() -> TestResult {
+    let etcd = Secure::start("127.0.0.1", &[], |_| ()).await?;
+    let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(etcd.read("ca.pem")?));
+    let options = tenure::connect_options().with_tls(tls).with_user("user", "password");
+    let session = tenure::SessionBuilder::connect_with(&etcd.address, options).patience(LIMIT).open().await?;
+    soon("a lock", session.mutex("name").lock()).await?.unlock().await?;
+    Ok(session.close().await?)
+}

@@ -13,6 +13,7 @@ use tower::{BoxError, ServiceExt as _, service_fn, util::BoxCloneSyncService};
 
 use super::caller::Spread;
 use super::limits::LinkLimits;
+use super::refusal;
 use super::socket::{self, BatchedSocket};
 use super::status_class::{StatusClass, translate};
 use crate::error::NO_PORT;
@@ -71,7 +72,10 @@ impl Link {
     /// Sends a request. A login has no time limit here.
     pub(crate) async fn call(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         let is_login = request.uri().path() == AUTHENTICATE;
-        let call = self.channel.clone().oneshot(request);
+        let call = async {
+            let response = self.channel.clone().oneshot(request).await?;
+            Ok::<_, BoxError>(refusal::into_headers(response).await)
+        };
         let response =
             if is_login { self.health.open_logins.track_future(call).await? } else { self.limits.apply(call).await? };
         // etcd does not send this header. nginx and Envoy do.
