@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use http::{Request, Response};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
@@ -20,6 +21,7 @@ use super::connection::status_class::most_telling;
 use super::discovery::route::Route;
 use super::failover::decision;
 use super::login::disabled::TOKEN;
+use super::login::hanging::HangingToken;
 use super::times::{CALL_TIMEOUT, RETRY_INTERVAL};
 use crate::error::unsent;
 use crate::sync::lock;
@@ -34,6 +36,7 @@ pub(super) struct Links(Arc<SharedLinks>);
 struct SharedLinks {
     route: Arc<Route>,
     current: Mutex<Option<Current>>,
+    hanging_token: Arc<HangingToken>,
     /// Connections end with the runtime in which they begin. Requests may come from others.
     runtime: Handle,
 }
@@ -73,7 +76,12 @@ impl Failed {
 
 impl Links {
     pub(super) fn new(route: Arc<Route>) -> Self {
-        Self(Arc::new(SharedLinks { route, current: Mutex::default(), runtime: Handle::current() }))
+        Self(Arc::new(SharedLinks {
+            route,
+            current: Mutex::default(),
+            hanging_token: Arc::default(),
+            runtime: Handle::current(),
+        }))
     }
 
     pub(super) fn runtime(&self) -> &Handle {
@@ -135,6 +143,7 @@ impl Links {
     fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Found>>, earlier: Option<Status>) -> SearchOutcome {
         let route = self.0.route.clone();
         let links = Arc::downgrade(&self.0);
+        let hanging_token = self.0.hanging_token.clone();
         let search = self.0.runtime.spawn(async move {
             let found = route.find(&endpoints, old.as_ref().map(|old| &old.link)).await;
             let link = found.map_err(|status| Failed::new(most_telling(status, earlier), old.clone()))?;
@@ -146,9 +155,11 @@ impl Links {
             }
             let tended = link.clone();
             let tending = tokio::spawn(async move {
+                let overdue = Notify::new();
                 tokio::select! {
                     () = route.follow(&tended) => {}
-                    () = Self::supervise(links, &tended) => {}
+                    () = Self::supervise(links, &tended, &overdue) => {}
+                    () = hanging_token.look_for(&tended, &overdue) => {}
                 }
             });
             Ok(Found { link, _tending: AbortOnDropHandle::new(tending).into() })
@@ -159,9 +170,10 @@ impl Links {
 
     /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A
     /// search that finds another link ends this task.
-    async fn supervise(links: Weak<SharedLinks>, link: &Link) {
+    async fn supervise(links: Weak<SharedLinks>, link: &Link, overdue: &Notify) {
         while !link.health.is_over() {
             link.health.until_overdue().await;
+            overdue.notify_one();
             if let Some(links) = links.upgrade() {
                 Self(links).newest_search();
             }
@@ -207,6 +219,9 @@ impl Links {
         let mut resends = 0;
         loop {
             let link = self.link_for(RequestKind::of(head.uri.path(), &[]), origin).await?;
+            if let Some(refusal) = self.0.hanging_token.refusal(&head) {
+                return Ok(refusal);
+            }
             link.keep_token(head.headers.get(TOKEN));
             let exchange = Exchange::new(link.health.clone(), head.uri.clone(), body);
             let outcome = tokio::select! {

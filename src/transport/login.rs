@@ -3,4 +3,5 @@
 pub(super) mod attempts;
 pub(super) mod disabled;
 pub(super) mod doubt;
+pub(super) mod hanging;
 pub(super) mod shared;

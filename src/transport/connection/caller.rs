@@ -8,6 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::task::futures::TaskLocalFuture;
 
+/// How many requests reach every member behind a proxy that spreads them: twice round three members.
+pub(crate) const SPREAD_SAMPLES: usize = 6;
+
 tokio::task_local! {
     static CALLER: Caller;
 }

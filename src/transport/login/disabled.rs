@@ -14,6 +14,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body_util::{BodyExt, Full};
 use tonic::{Status, body::Body};
 
+use crate::error::is_denied;
+
 /// The header in which clients send their token.
 pub(crate) const TOKEN: &str = "token";
 
@@ -63,13 +65,19 @@ impl Login {
                 self.takes_none.store(true, Relaxed);
                 None
             }
-            Credentials::Removed if status.message().contains("user name is empty") => {
+            // Authentication is on now. With mutual TLS, etcd has taken the certificate for the user.
+            Credentials::Removed if status.message().contains("user name is empty") || is_denied(status) => {
                 self.takes_none.store(false, Relaxed);
-                Some(Status::unauthenticated(STALE).into_http())
+                Some(stale_token())
             }
             _ => None,
         }
     }
+}
+
+/// Returns the refusal after which a client logs in again.
+pub(super) fn stale_token() -> Response<Body> {
+    Status::unauthenticated(STALE).into_http()
 }
 
 pub(crate) fn is_without_authentication(status: &Status) -> bool {

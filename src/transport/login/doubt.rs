@@ -13,15 +13,12 @@ use etcd_client::Txn;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::transport::connection::caller::Origin;
+use crate::transport::connection::caller::{Origin, SPREAD_SAMPLES};
 use crate::transport::connection::limits::LinkLimits;
 use crate::transport::connection::link::Link;
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::links::Links;
 use crate::transport::times::{CALL_TIMEOUT, HEAD_START, RETRY_INTERVAL, SILENCE_THRESHOLD};
-
-/// Twice round three members.
-const SPREAD_SAMPLES: usize = 6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoginAttempt {
