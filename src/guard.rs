@@ -12,6 +12,8 @@ use std::slice;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
 use crate::clock::{Deadline, Moment};
 use crate::engine::messages::HandOff;
 use crate::error::{Loss, Result};
@@ -66,6 +68,7 @@ pub struct Guard {
     session: Session,
     /// This guard has released, or another one does.
     left: AtomicBool,
+    _keeps_lease: TaskTrackerToken,
 }
 
 /// The state that a guard shares with its `Lost` futures and with other guards of the same hold.
@@ -97,8 +100,7 @@ impl Guard {
     }
 
     fn on(hold: Arc<Hold>, session: Session) -> Self {
-        hold.place.lease.guards.send_modify(|guards| *guards += 1);
-        Self { hold, session, left: AtomicBool::new(false) }
+        Self { _keeps_lease: hold.place.lease.delay_revocation(), hold, session, left: AtomicBool::new(false) }
     }
 
     /// Returns the fencing token. It is larger than the token of every earlier holder of this name.
@@ -329,7 +331,6 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.held_lease().guards.send_modify(|guards| *guards -= 1);
         self.abandon();
     }
 }

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use self::file::{LeaseFile, discard};
 use crate::client::kv::Epoch;
@@ -43,8 +43,8 @@ pub(crate) struct Lease {
     /// The history in which the lease was granted.
     epoch: Epoch,
     revoker: Revoker,
-    /// How many guards exist under this lease.
-    pub(crate) guards: watch::Sender<usize>,
+    /// See [`Lease::delay_revocation`].
+    users: TaskTracker,
     /// Its file in the [lease directory](dir), if the session has one.
     file: OnceLock<Arc<LeaseFile>>,
 }
@@ -82,7 +82,7 @@ impl Lease {
             over: CancellationToken::new(),
             epoch,
             revoker,
-            guards: watch::Sender::new(0),
+            users: TaskTracker::new(),
             file: OnceLock::new(),
         }
     }
@@ -184,20 +184,27 @@ impl Lease {
         self.session_key_revision.fetch_max(revision, Ordering::AcqRel);
     }
 
+    /// Keeps the session from revoking the lease after a loss, until the token is dropped. The owner of a guard may
+    /// still believe that it holds, and a registered key has to move to the next lease first.
+    pub(crate) fn delay_revocation(&self) -> TaskTrackerToken {
+        self.users.token()
+    }
+
     /// Revokes a lease that the session has given up, and that etcd may still have: after its deadline, or after the
-    /// history was rewound. That waits until its last guard is dropped, whose owner may still believe that it holds.
-    pub(super) fn revoke_after_guards(&self) {
+    /// history was rewound. That waits until nobody [delays](Self::delay_revocation) it.
+    pub(super) fn revoke_when_unused(&self) {
         if !matches!(self.loss.get(), Some(Loss::Expired | Loss::Refused | Loss::Rewound)) {
             return;
         }
-        let mut guards = self.guards.subscribe();
+        self.users.close();
+        let users = self.users.clone();
         let requests = self.revoker.requests.clone();
         let closing = self.revoker.closing.clone();
         let id = self.id;
         let may_have_keys = self.session_key_revision() != 0;
         let file = self.file.get().cloned();
         self.revoker.runtime.spawn(async move {
-            let _ = guards.wait_for(|guards| *guards == 0).await;
+            users.wait().await;
             if !may_have_keys {
                 let _ = requests.call(requests.client.lease_client().revoke(id)).await;
                 return;

@@ -3,6 +3,7 @@
 //!
 //! 1. A task writes, keeps and deletes each key. So a dropped future or a dropped owner leaves nothing behind.
 //! 2. The task writes the key again under each new lease of the session, and after somebody else has deleted it.
+//!    The session revokes a lost lease only after that write, so readers see no gap.
 //! 3. A message ends with the lease under which it was written. It names revisions, and these may belong to other keys
 //!    once etcd's history was rewound.
 
@@ -16,6 +17,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::writer::{KeyWriter, Unwritten};
 use super::Core;
@@ -106,6 +108,7 @@ impl OwnKey {
             kept,
             value: None,
             lease: None,
+            keeps_lease: None,
             seen: None,
             watch: None,
             delays: backoff::delays(),
@@ -159,6 +162,8 @@ struct KeyTask {
     value: Option<Vec<u8>>,
     /// The lease of the last write.
     lease: Option<Arc<Lease>>,
+    /// Delays the revocation of that lease, unless the key is a message.
+    keeps_lease: Option<TaskTrackerToken>,
     /// The create revision of the key that exists as far as we know, ours or somebody else's. When that key is deleted,
     /// we write ours again. `None` if there is nothing to wait for.
     seen: Option<Revision>,
@@ -183,6 +188,7 @@ impl KeyTask {
 
         // The owner has given the key up. The lease may live on, so the key has to be deleted.
         self.watch = None;
+        self.keeps_lease = None;
         let lease = self.lease.take();
         let mut gone = Ok(true);
         if let Some(lease) = &lease {
@@ -298,6 +304,8 @@ impl KeyTask {
     /// Writes the value under the session's present lease, and waits for one if there is none. A message is written
     /// under its own lease only.
     async fn write(&mut self, value: &[u8]) -> Result<Revision> {
+        // Until etcd answers, the key may stand on any lease that was tried.
+        let mut keeps_earlier = Vec::new();
         loop {
             let lease = match &self.kept {
                 KeyLife::WithSession => self.core.lease().await?,
@@ -315,6 +323,10 @@ impl KeyTask {
                 }
             }
 
+            if matches!(self.kept, KeyLife::WithSession) {
+                keeps_earlier.push(self.keeps_lease.take());
+                self.keeps_lease = Some(lease.delay_revocation());
+            }
             let last = self.lease.replace(lease.clone());
             let written = self.writer.write(&self.core, &lease, value).await;
             self.seen = Some(self.writer.created()).filter(|created| *created != 0);

@@ -1,12 +1,13 @@
 //! Keys of the caller's choice that a session keeps on its lease.
 
+use std::any::Any;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
 use crate::common::{ByHand, Drops, TestResult, World, equals, on_etcd, soon, until};
-use tenure::Error;
-use tenure::etcd_client::PutOptions;
+use tenure::etcd_client::{GetOptions, PutOptions};
 use tenure::testing::FakeEtcd;
+use tenure::{Error, Health};
 
 async fn value(world: &World, key: &str) -> Option<(String, i64)> {
     let found = world.client().get(key, None).await.expect("etcd answers");
@@ -166,12 +167,41 @@ async fn a_key_is_withdrawn_on_its_way_to_the_next_lease() -> TestResult {
     // While it exists, the session does not revoke the old lease.
     let _guard = session.mutex("name").lock().await?;
     etcd.kill();
-    session.health().wait_for(|health| matches!(health, tenure::Health::Lost(_))).await?;
+    session.health().wait_for(|health| matches!(health, Health::Lost(_))).await?;
     etcd.latency(Duration::from_millis(50));
     etcd.restart();
     session.health().wait_for(|health| health.is_safe()).await?;
     tokio::time::sleep(Duration::from_millis(10)).await;
     registration.withdraw().await?;
     assert_eq!(etcd.client().await?.get("service", None).await?.count(), 0);
+    Ok(())
+}
+
+/// etcd comes back with the lost lease and its keys. To revoke that lease takes fewer requests than to move a key.
+#[tokio::test(start_paused = true)]
+async fn keys_and_members_move_to_the_next_lease_without_a_gap() -> TestResult {
+    let ttl = Duration::from_secs(60);
+    for is_member in [false, true] {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(ttl).await?;
+        let _kept: Box<dyn Any> = match is_member {
+            true => Box::new(session.group("service").join("").await?),
+            false => Box::new(session.register("service", "").await?),
+        };
+        let before = etcd.revision();
+        let lost = session.lease_id();
+        etcd.kill();
+        session.health().wait_for(|health| matches!(health, Health::Lost(_))).await?;
+        etcd.latency(Duration::from_millis(300));
+        etcd.restart();
+
+        let mut client = etcd.client().await?;
+        let is_revoked = async || client.lease_time_to_live(lost, None).await.is_ok_and(|lease| lease.ttl() < 0);
+        tokio::time::timeout(ttl / 4, until("the lost lease is revoked", is_revoked)).await?;
+        for revision in before..=etcd.revision() {
+            let found = client.get("service", Some(GetOptions::new().with_prefix().with_revision(revision))).await?;
+            assert!(!found.kvs().is_empty(), "a gap at revision {revision}");
+        }
+    }
     Ok(())
 }
