@@ -1,10 +1,12 @@
 //! Behind real nginx and HAProxy, work goes on.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::common::mesh::{ENVOY, Fate, Mesh};
 use crate::common::port::Port;
-use crate::common::proxy::Mode;
+use crate::common::proxy::{self, Link, Mode};
 use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
 use crate::common::web_proxy::{LISTEN, WebProxy};
 use crate::common::{LONG, TestResult, World, equals, get, soon, until};
@@ -105,6 +107,29 @@ async fn a_balanced_address_is_dialled_again_while_it_is_silent() -> TestResult 
         let session = Session::connect(&balancer.endpoint).await?;
         locks(&session, "name").await?;
         session.close().await?;
+    }
+    Ok(())
+}
+
+/// The balancer gives its first four connections to a member that hangs. It listens at both addresses, or only at one,
+/// as it may at `localhost`.
+#[tokio::test]
+async fn a_balancer_with_two_addresses_is_dialled_again_while_it_is_silent() -> TestResult {
+    let etcd = Etcd::start().await?;
+    for listeners in [2, 1] {
+        let ports = [Port::reserve()?, Port::reserve()?];
+        let connections = Arc::new(AtomicUsize::new(0));
+        let choose = move |_| {
+            let link = Link::new();
+            link.set(if connections.fetch_add(1, SeqCst) < 4 { Mode::Freeze } else { Mode::Pass });
+            std::future::ready(link)
+        };
+        for port in &ports[..listeners] {
+            let listener = tokio::net::TcpListener::bind(port.address).await?.into_std()?;
+            tokio::spawn(proxy::serve(listener, etcd.endpoints()[0].parse()?, choose.clone()));
+        }
+        let endpoints = ports.each_ref().map(|port| port.address.to_string());
+        tenure::connect_client(endpoints, || Ok(tenure::connect_options())).await?.get("key", None).await?;
     }
     Ok(())
 }

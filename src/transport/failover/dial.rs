@@ -104,15 +104,20 @@ impl<'a> Dials<'a> {
         !self.may_be_balanced() && self.in_use().is_some_and(|old| old.at == at && is_heard(old))
     }
 
-    /// Takes the next address from `dialled` at which one more connection may help, and puts it at the back. Each dial
-    /// that is under way has a reference to its address.
-    pub(crate) fn next_redial(&self, dialled: &mut VecDeque<Arc<Dial>>) -> Option<Arc<Dial>> {
+    /// Returns the next addresses of `dialled` at which one more connection may help. They take turns. Each dial that is
+    /// under way has a reference to its address.
+    pub(crate) fn next_redials(&self, dialled: &mut VecDeque<Arc<Dial>>) -> Vec<Arc<Dial>> {
         let is_unused = |dial: &Arc<Dial>| Arc::strong_count(dial) == 1 && !self.is_connected_to(dial.at);
-        // Until a member has told, only a single address is taken for a balancer.
-        let is_balanced = self.may_be_balanced() && (dialled.len() == 1 || self.route.members.member_list().is_some());
-        let next = dialled.iter().position(|dial| is_balanced || is_unused(dial))?;
+        // Until a member has told, three addresses or more are taken for the members themselves.
+        let is_balanced = self.may_be_balanced() && (dialled.len() < 3 || self.route.members.member_list().is_some());
+        // An address that fails at once, as the ::1 of `localhost` may, must not cost the other one half of its turns.
+        if is_balanced && dialled.len() == 2 && dialled.iter().any(is_unused) {
+            return dialled.iter().cloned().collect();
+        }
+        let Some(next) = dialled.iter().position(|dial| is_balanced || is_unused(dial)) else { return Vec::new() };
+        let dial = dialled[next].clone();
         dialled.rotate_left(next + 1);
-        dialled.back().cloned()
+        vec![dial]
     }
 
     /// Checks a member, and waits for an election.

@@ -153,10 +153,13 @@ impl<'a> Search<'a> {
                     next_redial = Instant::now() + redial_pause;
                 }
                 () = sleep_until(next_redial) => {
-                    if let Some(dial) = self.dials.next_redial(&mut self.dialled) {
+                    let dials = self.dials.next_redials(&mut self.dialled);
+                    if !dials.is_empty() {
+                        let turns = if self.dials.may_be_balanced() { self.dialled.len() / dials.len() } else { 1 };
+                        redial_pause = redial_pause.mul_f64(1.0 + turns as f64 / 3.0).min(LONGEST_REDIAL_PAUSE);
+                    }
+                    for dial in dials {
                         self.redials.push(self.attempt(dial));
-                        let balancers = if self.dials.may_be_balanced() { self.dialled.len() } else { 1 };
-                        redial_pause = redial_pause.mul_f64(1.0 + balancers as f64 / 3.0).min(LONGEST_REDIAL_PAUSE);
                     }
                     next_redial = Instant::now() + redial_pause;
                 }
