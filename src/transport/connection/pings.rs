@@ -31,14 +31,24 @@ impl PingTimer {
 
     /// Any bytes count as an answer.
     pub(crate) fn on_bytes(&mut self) {
+        self.restart(Instant::now());
+    }
+
+    fn restart(&mut self, silent_since: Instant) {
         self.has_pinged = false;
-        self.timer.as_mut().reset(Instant::now() + self.times.interval);
+        self.timer.as_mut().reset(silent_since + self.times.interval);
     }
 
     /// The timeout counts from the ping, which is late if the process was paused.
     pub(crate) fn poll_timeout(&mut self, health: &LinkHealth, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
+            // hyper puts its ping off whenever somebody reads a message, however long ago that has arrived.
+            let last_read = health.unanswered().last_answer();
+            if let Some(read) = last_read.filter(|read| read.elapsed() < self.times.interval) {
+                self.restart(read);
+                continue;
+            }
             if self.has_pinged && health.open_logins.is_empty() {
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "operation timed out"));
             }

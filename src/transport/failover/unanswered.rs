@@ -153,8 +153,13 @@ impl Unanswered {
         self.waits.iter().all(|(other, wait)| now < wait.due || is_apart(*other, wait.due))
     }
 
+    /// Returns when somebody has last read an answer.
+    pub(crate) fn last_answer(&self) -> Option<Instant> {
+        self.answers.values().max().copied()
+    }
+
     pub(crate) fn has_answered_since(&self, since: Instant) -> bool {
-        self.answers.values().any(|came| *came >= since)
+        self.last_answer() >= Some(since)
     }
 
     /// Returns when the first kind is overdue, unless an answer comes.
