@@ -48,7 +48,7 @@ pub(crate) struct Store {
     pub(crate) compacted: Revision,
     pub(crate) live: Records,
     pub(crate) log: Vec<Change>,
-    /// Reads of keys alone leave their leases out, as etcd 3.7.0 to 3.7.4 do (etcd #22209).
+    /// Reads of keys alone leave their leases out, as etcd 3.7.0 to 3.7.5 do (etcd #22209).
     pub(crate) hides_leases: bool,
 }
 
