@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::check::{NAMESPACE, long};
 use crate::history::{COMMANDS, Event, Hold, How, Kind, Nanos, SECOND, Share, What, now};
+use crate::secured;
 use crate::stage::Stage;
 use crate::tools::{self, TENURE, etcdctl};
 
@@ -116,7 +117,7 @@ impl Program {
 /// Under `etcdctl` the script goes on after the loss of the lock. So it counts as a hold only if its key still stands
 /// when the command has ended, and only from the beginning to the end of that.
 async fn turn(stage: &Stage, program: Program, name: &str, ask: u64) -> Option<()> {
-    let endpoints = stage.etcd.endpoints().join(",");
+    let endpoints = secured::endpoints(&stage.etcd).join(",");
     let clock = format!("cut -d ' ' -f 1 {CLOCK}");
     let asks = format!("{} --endpoints={endpoints} get \"$ETCD_LOCK_KEY\" --write-out=json", etcdctl());
     let script = format!("echo \"$ETCD_LOCK_KEY\"; {clock}; sleep 0.0{}; {clock}; {asks}", ask % 9);

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use tenure::SessionBuilder;
 use tokio::time::sleep;
 
 use crate::check::NAMESPACE;
 use crate::check::duty::NAME;
 use crate::held::{Way, end, samples};
 use crate::history::{Share, What};
+use crate::secured;
 use crate::work::millis;
 use crate::worker::Worker;
 
 pub(crate) async fn stand(worker: Arc<Worker>, mut rng: Rng) {
-    let builder = SessionBuilder::connect(&worker.config.ways).ttl(worker.config.ttl).namespace(NAMESPACE);
+    let builder = secured::builder(&worker.config.ways).ttl(worker.config.ttl).namespace(NAMESPACE);
     let opening = builder.patience(Duration::from_secs(3_600)).open();
     let Some(session) = worker.finish.run_until_cancelled(opening).await else { return };
     let Ok(session) = session else { return };

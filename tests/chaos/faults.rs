@@ -16,6 +16,7 @@ use crate::check::{NAMESPACE, SHARED, long};
 use crate::history::{Event, What};
 use crate::leaders;
 use crate::proxy::Mode;
+use crate::secured;
 use crate::stage::{MEMBERS, PROXIED, Result, SLOTS, Stage};
 use crate::store::{Standing, Store};
 use crate::work::millis;
@@ -327,10 +328,11 @@ impl Injector {
         let etcd = &self.stage.etcd;
         let leader = etcd.leader().await?;
         let target = (leader + rng.usize(1..MEMBERS)) % MEMBERS;
-        let status = etcd.member_client(target).await?.status().await?;
+        let members = secured::endpoints(etcd);
+        let status = secured::admin(&members[target..=target]).await?.status().await?;
         let target_id = status.header().map_or(0, |header| header.member_id());
         let _lasting = self.begin(Fault::MoveLeader, format!("{leader} to {target}"));
-        etcd.member_client(leader).await?.move_leader(target_id).await?;
+        secured::admin(&members[leader..=leader]).await?.move_leader(target_id).await?;
         Ok(())
     }
 
@@ -349,7 +351,7 @@ impl Injector {
         // If a request to a frozen member were given up, it could raise the alarm again after the fault has ended.
         let limit = Duration::from_secs(if action == AlarmAction::Activate { 30 } else { 3 });
         loop {
-            let mut client = self.stage.etcd.client().await?;
+            let mut client = secured::admin(&secured::endpoints(&self.stage.etcd)).await?;
             let asked = client.alarm(action, AlarmType::Nospace, None);
             if matches!(timeout(limit, asked).await, Ok(Ok(_))) {
                 return Ok(());

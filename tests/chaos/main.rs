@@ -47,6 +47,8 @@ mod port;
 #[path = "../common/proxy.rs"]
 mod proxy;
 mod requests;
+#[path = "../common/secured.rs"]
+mod secured;
 mod shares;
 mod stage;
 mod steady;
@@ -183,7 +185,7 @@ async fn act(stage: &Arc<Stage>, seed: u64, length: Duration) -> Result {
             over.cancel();
         }
     }
-    proxy::all_answer(&stage.etcd).await?;
+    proxy::all_answer(&stage.etcd).await;
     stage.note(What::Healed);
     commanding.await?;
     let deserter = stage.deserter();

@@ -15,6 +15,7 @@ use crate::grpc_proxy::GrpcProxy;
 use crate::history::{DIRECTOR, Event, Process, What, now};
 use crate::mesh::Mesh;
 use crate::proxy::{self, Link};
+use crate::secured;
 use crate::tools::{self, TENURE};
 use crate::worker::{Config, VARIABLE, Workload};
 
@@ -25,7 +26,8 @@ pub(crate) const MEMBERS: usize = 3;
 /// How many workers there are at a time.
 pub(crate) const SLOTS: usize = 4;
 
-/// The slot whose workers reach the cluster through etcd's own `grpc-proxy`.
+/// The slot whose workers reach the cluster through etcd's own `grpc-proxy`. In a secured run they do not: with
+/// authentication, that proxy renews no lease.
 pub(crate) const PROXIED: usize = SLOTS - 1;
 
 /// The slot whose workers reach it through etcd's own `gateway`.
@@ -77,10 +79,10 @@ impl Stage {
         let base = if memory.is_dir() { memory.into() } else { std::env::temp_dir() };
         let dir = tempfile::Builder::new().prefix("tenure-chaos-").tempdir_in(base)?;
         let proxy = GrpcProxy::start(&etcd.endpoints(), dir.path()).await?;
-        let gateway = Gateway::start(&etcd.endpoints(), dir.path()).await?;
+        let gateway = Gateway::start(&secured::endpoints(&etcd), dir.path()).await?;
         let mut meshes = Vec::new();
         let mut ways = Vec::new();
-        for member in etcd.endpoints() {
+        for member in secured::endpoints(&etcd) {
             meshes.push(Mesh::start(&member).await?);
             ways.push(Mesh::start(&member).await?);
         }
@@ -88,12 +90,12 @@ impl Stage {
         let mut endpoints = Vec::new();
         for slot in 0..SLOTS {
             let (mut links, mut addresses) = (Vec::new(), Vec::new());
-            for (member, mesh) in etcd.endpoints().into_iter().zip(&meshes) {
+            for (member, mesh) in secured::endpoints(&etcd).into_iter().zip(&meshes) {
                 let (link, (listener, address)) = (Link::new(), proxy::listen()?);
                 links.push(link.clone());
                 addresses.push(address.to_string());
                 let target = match slot {
-                    PROXIED => &proxy.endpoint,
+                    PROXIED if !secured::is_on() => &proxy.endpoint,
                     GATED => &gateway.endpoint,
                     MESHED => &mesh.endpoint,
                     _ => &member,
@@ -157,7 +159,7 @@ impl Stage {
             seed: lock(&self.seeds).u64(..),
             endpoints: self.endpoints[slot].clone(),
             ways: self.ways.iter().map(|way| way.endpoint.clone()).collect(),
-            is_proxied: slot == PROXIED,
+            is_proxied: slot == PROXIED && !secured::is_on(),
             workload: self.workload,
             ttl: self.ttl,
             file: self.file(),

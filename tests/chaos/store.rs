@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::check::NAMESPACE;
 use crate::history::What;
+use crate::secured;
 use crate::stage::{Result, Stage};
 use crate::worker::ASK;
 
@@ -42,7 +43,7 @@ impl Standing {
 
 impl Store {
     pub(crate) async fn new(stage: &Arc<Stage>) -> Result<Self> {
-        let mut client = stage.etcd.client().await?;
+        let mut client = secured::admin(&secured::endpoints(&stage.etcd)).await?;
         let first = client.get("nothing", None).await?.header().map_or(0, |header| header.revision());
         Ok(Self { stage: stage.clone(), client, known: Arc::new(AtomicI64::new(first)) })
     }

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check::NAMESPACE;
 use crate::history::{Event, Hold, Nanos, Process, What, now};
 use crate::together::SHELVES;
-use crate::{datagrams, leaders, long, requests, shares, steady, together, work};
+use crate::{datagrams, leaders, long, requests, secured, shares, steady, together, work};
 
 /// The environment variable that makes a process a worker.
 pub(crate) const VARIABLE: &str = "TENURE_CHAOS_WORKER";
@@ -195,14 +195,18 @@ async fn mixed(worker: &Arc<Worker>, mut seeds: fastrand::Rng) {
 pub(crate) async fn open(config: &Config, ttl: Duration) -> (Client, Session) {
     loop {
         let builder = if config.process % 4 == 1 {
-            let plain = Client::connect(&config.endpoints, Some(tenure::connect_options())).await;
-            Session::builder(plain.expect("the endpoints are well formed"))
+            // With a password, this logs in.
+            let Ok(own) = Client::connect(&config.endpoints, Some(secured::options())).await else {
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            Session::builder(own)
         } else {
-            tenure::SessionBuilder::connect(&config.endpoints)
+            secured::builder(&config.endpoints)
         };
         let mut builder = builder.ttl(ttl).namespace(NAMESPACE);
         if config.process.is_multiple_of(3) {
-            builder = builder.isolated(&config.endpoints, tenure::connect_options());
+            builder = builder.isolated(&config.endpoints, secured::options());
         }
         if config.process.is_multiple_of(2)
             && let Ok(direct) = datagrams::behind_a_bad_network(config.seed)

@@ -7,8 +7,12 @@ use tenure::Session;
 use tenure::etcd_client::Client;
 use tenure::testing::{Etcd, FakeEtcd, Result};
 
-/// What both can do has a method here, with the signature of [`Etcd`]. Everything else is that of a real [`Etcd`], and
-/// panics on one in memory.
+use super::secured;
+
+type Connected = std::result::Result<Client, etcd_client::Error>;
+
+/// What both can do has a method here, as has what a [secured] run changes.
+/// Everything else is that of a real [`Etcd`], and panics on one in memory.
 pub(crate) enum Backend {
     Real(Etcd),
     Fake(FakeEtcd),
@@ -26,18 +30,26 @@ impl Deref for Backend {
 }
 
 impl Backend {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        secured::endpoints(self)
+    }
+
     pub(crate) async fn session(&self, ttl: Duration) -> tenure::Result<Session> {
         match self {
-            Self::Real(etcd) => etcd.session(ttl).await,
+            Self::Real(_) => secured::builder(self.endpoints()).ttl(ttl).open().await,
             Self::Fake(etcd) => etcd.session(ttl).await,
         }
     }
 
-    pub(crate) async fn client(&self) -> Result<Client> {
+    pub(crate) async fn client(&self) -> Connected {
         match self {
-            Self::Real(etcd) => etcd.client().await,
+            Self::Real(_) => Client::connect(self.endpoints(), Some(secured::options())).await,
             Self::Fake(etcd) => Ok(etcd.client().await.expect("a connection in memory")),
         }
+    }
+
+    pub(crate) async fn member_client(&self, member: usize) -> Connected {
+        Client::connect([&self.endpoints()[member]], Some(secured::options())).await
     }
 
     pub(crate) fn pause(&self, member: usize) -> Result<()> {
@@ -62,6 +74,14 @@ impl Backend {
             Self::Fake(etcd) => etcd.kill(),
         }
         Ok(())
+    }
+
+    /// Kills a member. In a secured run it gets SIGTERM instead, after which it ends its requests in another way.
+    pub(crate) async fn end(&self, member: usize) -> Result<()> {
+        match self {
+            Self::Real(etcd) if secured::is_on() => etcd.stop(member).await,
+            _ => self.kill(member),
+        }
     }
 
     pub(crate) async fn restart(&self, member: usize) -> Result<()> {

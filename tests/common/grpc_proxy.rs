@@ -13,6 +13,9 @@ use tokio::time::sleep;
 use super::port::Port;
 use super::tools;
 
+/// Why secured runs go without it.
+pub(crate) const NO_PASSWORDS: &str = "with authentication, etcd's grpc-proxy renews no lease";
+
 /// A proxy in front of an etcd. It ends when this is dropped.
 pub(crate) struct GrpcProxy {
     pub(crate) endpoint: String,

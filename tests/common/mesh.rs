@@ -23,9 +23,11 @@ use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Server, ServerTlsConfig, server::TcpIncoming};
 use tonic::{Code, Status, body::Body};
 use tower::ServiceExt as _;
+
+use super::secured;
 
 /// The path of a transaction.
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -53,6 +55,8 @@ pub(crate) enum Says {
     Status(Code, &'static str),
     /// A page of HTML with this HTTP status.
     Page(u16),
+    /// HTTP status 200 and nothing else, as from a member with TLS that shuts down.
+    Nothing,
     /// It resets the stream with REFUSED_STREAM.
     Reset,
 }
@@ -133,9 +137,13 @@ struct Sidecar {
 impl Mesh {
     /// Starts a proxy that passes everything on to `member`.
     pub(crate) async fn start(member: &str) -> io::Result<Self> {
-        let member = Channel::from_shared(format!("http://{member}")).map_err(io::Error::other)?.connect_lazy();
+        let scheme = if secured::is_on() { "https" } else { "http" };
+        let mut member = Channel::from_shared(format!("{scheme}://{member}")).map_err(io::Error::other)?;
+        if secured::is_on() {
+            member = member.tls_config(secured::service_tls()).map_err(io::Error::other)?;
+        }
         let sidecar = Arc::new(Sidecar {
-            member,
+            member: member.connect_lazy(),
             plan: Mutex::new(Box::new(|_| None)),
             reads: Mutex::default(),
             sickness: watch::Sender::default(),
@@ -144,9 +152,8 @@ impl Mesh {
         });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let endpoint = listener.local_addr()?.to_string();
-        let listener = listener.tap_io(|connection| drop(connection.set_nodelay(true)));
         let router = axum::Router::new().fallback(serve).with_state(sidecar.clone());
-        let serving = tokio::spawn(axum::serve(listener, router).into_future());
+        let serving = tokio::spawn(listen(listener, router));
         Ok(Self { endpoint, sidecar, _serving: AbortOnDropHandle::new(serving) })
     }
 
@@ -182,6 +189,16 @@ impl Mesh {
         let mut once = Some((says, fate));
         self.follow(move |path| once.take_if(|_| path == TXN));
     }
+}
+
+async fn listen(listener: TcpListener, router: axum::Router) -> io::Result<()> {
+    if !secured::is_on() {
+        return axum::serve(listener.tap_io(|connection| drop(connection.set_nodelay(true))), router).await;
+    }
+    let tls = ServerTlsConfig::new().identity(secured::identity("server"));
+    let server = Server::builder().tls_config(tls).map_err(io::Error::other)?;
+    let connections = TcpIncoming::from(listener).with_nodelay(Some(true));
+    server.serve_with_incoming(router, connections).await.map_err(io::Error::other)
 }
 
 async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Response {
@@ -310,6 +327,7 @@ impl Says {
     fn response(self) -> Response {
         match self {
             Self::Status(code, text) => Status::new(code, text).into_http(),
+            Self::Nothing => StatusCode::OK.into_response(),
             Self::Reset => {
                 let refused = stream::iter([Err::<Vec<u8>, _>(h2::Error::from(h2::Reason::REFUSED_STREAM))]);
                 ([(CONTENT_TYPE, "application/grpc")], axum::body::Body::from_stream(refused)).into_response()

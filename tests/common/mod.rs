@@ -12,6 +12,7 @@ pub(crate) mod mesh;
 pub(crate) mod port;
 pub(crate) mod proxy;
 pub(crate) mod rewind;
+pub(crate) mod secured;
 pub(crate) mod tools;
 pub(crate) mod web_proxy;
 
@@ -60,6 +61,14 @@ pub(crate) fn short() -> bool {
 /// Says that a test cannot run on this machine. `cargo test` would hide what `println!` says in a test that passes.
 pub(crate) fn skip(reason: &str) {
     io::stderr().write_all(format!("\nskipped: {reason}\n").as_bytes()).expect("standard error is open");
+}
+
+/// Returns whether this is a run of `scripts/secured`, and then says why the test is skipped.
+pub(crate) fn skips_secured(reason: &str) -> bool {
+    if secured::is_on() {
+        skip(reason);
+    }
+    secured::is_on()
 }
 
 /// Random numbers that are the same in each run, unless `TENURE_SEED` changes.
@@ -137,11 +146,11 @@ impl Detour {
     }
 
     pub(crate) async fn client(&self) -> Result<Client, etcd_client::Error> {
-        Client::connect([&self.endpoint], Some(tenure::connect_options())).await
+        Client::connect([&self.endpoint], Some(secured::options())).await
     }
 
     pub(crate) fn builder(&self) -> SessionBuilder {
-        SessionBuilder::connect(&self.endpoint)
+        secured::builder(&self.endpoint)
     }
 
     /// A session that needs no renewal during the test.
@@ -161,7 +170,7 @@ fn tasks() -> usize {
 }
 
 impl World {
-    async fn start() -> TestResult<Self> {
+    pub(crate) async fn start() -> TestResult<Self> {
         let tasks = tasks();
         Self::new(tasks, Backend::Real(Etcd::start().await?)).await
     }
@@ -172,7 +181,13 @@ impl World {
     }
 
     async fn new(tasks: usize, etcd: Backend) -> TestResult<Self> {
-        let client = etcd.client().await?;
+        let client = match &etcd {
+            Backend::Real(real) => {
+                secured::prepare(real).await?;
+                secured::admin(&etcd.endpoints()).await?
+            }
+            Backend::Fake(fake) => fake.client().await?,
+        };
         Ok(Self { etcd, client, tasks })
     }
 
@@ -193,7 +208,7 @@ impl World {
     /// Options for a session that connects as the README does.
     pub(crate) fn builder(&self) -> SessionBuilder {
         match &self.etcd {
-            Backend::Real(etcd) => SessionBuilder::connect(etcd.endpoints()),
+            Backend::Real(_) => secured::builder(self.etcd.endpoints()),
             Backend::Fake(etcd) => Session::builder(etcd.client().now_or_never().expect("it sends nothing").unwrap()),
         }
     }
@@ -339,9 +354,11 @@ async fn reply<T>(call: impl AsyncFn() -> Result<T, etcd_client::Error>) -> T {
 /// Enables authentication: `root` and `user` have their names as passwords, and `user` may write below `ours/`.
 pub(crate) async fn enable_auth(world: &World) -> TestResult {
     let mut client = world.client();
-    client.user_add("root", "root", None).await?;
-    client.role_add("root").await?;
-    client.user_grant_role("root", "root").await?;
+    if !secured::is_on() {
+        client.user_add("root", "root", None).await?;
+        client.role_add("root").await?;
+        client.user_grant_role("root", "root").await?;
+    }
     client.user_add("user", "user", None).await?;
     client.role_add("role").await?;
     for prefix in ["ours/", "~session/"] {
@@ -356,7 +373,7 @@ pub(crate) async fn enable_auth(world: &World) -> TestResult {
 /// Disables authentication when all sessions have ended. Before 3.4.28 and 3.5.10, etcd refuses old tokens from then
 /// on, and a session could not revoke its lease.
 pub(crate) async fn disable_auth(world: &World) -> TestResult {
-    let options = tenure::connect_options().with_user("root", "root");
+    let options = secured::options().with_user("root", "root");
     let mut root = Client::connect(world.etcd.endpoints(), Some(options)).await?;
     let leases = root.lease_client();
     equals("leases", 0, async || reply(async || leases.clone().leases().await).await.leases().len()).await;

@@ -13,6 +13,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout};
 
+use super::secured;
+
 /// What a link does with what is sent over it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -194,24 +196,24 @@ pub(crate) async fn cluster(members: usize) -> testing::Result<(Arc<Etcd>, Vec<V
         link.reset().await;
     }
     // That may have cost the cluster its leader.
-    all_answer(&etcd).await?;
+    all_answer(&etcd).await;
+    secured::prepare(&etcd).await.expect("every member answers");
     Ok((etcd, links))
 }
 
 /// Waits until every member answers a linearizable read.
-pub(crate) async fn all_answer(etcd: &Etcd) -> testing::Result<()> {
-    for member in 0..etcd.endpoints().len() {
+pub(crate) async fn all_answer(etcd: &Etcd) {
+    for member in secured::endpoints(etcd).chunks(1) {
         let answered = async {
             loop {
-                let mut client = etcd.member_client(member).await?;
+                let mut client = secured::admin(member).await.expect("it connects when it is used");
                 if let Ok(Ok(_)) = timeout(Duration::from_secs(1), client.get("nothing", None)).await {
-                    return Ok::<_, testing::Error>(());
+                    return;
                 }
             }
         };
-        timeout(Duration::from_secs(60), answered).await.expect("every member answers within a minute")?;
+        timeout(Duration::from_secs(60), answered).await.expect("every member answers within a minute");
     }
-    Ok(())
 }
 
 /// How long connections are gathered before the system is asked whose they are: it has to look through every socket

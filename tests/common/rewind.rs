@@ -1,13 +1,15 @@
 //! An operator who rewinds etcd's history: puts an older snapshot back, or deletes the data.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use tenure::Loss;
+use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
 
-use super::{TestResult, tools};
+use super::{TestResult, secured, tools};
 
 /// Which cluster etcd says it is once its history was rewound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,13 +30,21 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(crate) async fn save(etcd: &Etcd) -> TestResult<Self> {
-        let found = etcd.client().await?.member_list().await?;
+        Self::save_by(secured::admin(&secured::endpoints(etcd)[..1]).await?, etcd).await
+    }
+
+    pub(crate) async fn save_by(mut root: Client, etcd: &Etcd) -> TestResult<Self> {
+        let found = root.member_list().await?;
         let mut members: Vec<_> =
             found.members().iter().map(|member| (member.name().to_owned(), member.peer_urls()[0].clone())).collect();
         // The names end with the members' numbers.
         members.sort_unstable();
         let file = etcd.dir().join(format!("{}.snapshot", fastrand::u64(..)));
-        run(&tools::etcdctl(), &["--endpoints", &etcd.endpoints()[0], "snapshot", "save", text(&file)]).await?;
+        let mut parts = root.snapshot().await?;
+        let mut saved = fs::File::create(&file)?;
+        while let Some(part) = parts.message().await? {
+            saved.write_all(part.blob())?;
+        }
         Ok(Self { file, members })
     }
 

@@ -21,6 +21,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_setting)) {
         command.env_remove(name);
     }
+    command.envs(super::secured::variables());
     command
 }
 

@@ -3,19 +3,20 @@
 
 use std::time::Duration;
 
+use crate::common::backend::Backend;
 use crate::common::log::Log;
 use crate::common::mesh::{KINDS, Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
-use crate::common::{Detour, LONG, TestResult, World, enable_auth, soon, until};
+use crate::common::{Detour, LONG, TestResult, World, enable_auth, secured, soon, until};
 use tenure::etcd_client::{Client, ConnectOptions, Txn, TxnOp, WatchStream};
 use tenure::testing::Etcd;
-use tenure::{Observation, Session, SessionBuilder, Viewer};
-use tokio::time::timeout;
+use tenure::{Observation, SessionBuilder, Viewer};
+use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
 /// Returns two ways, and what `connect` makes of them while only the first one works.
 async fn on_the_first_of_two<T>(
-    etcd: &Etcd,
+    etcd: &Backend,
     connect: impl AsyncFn([&str; 2]) -> TestResult<T>,
 ) -> TestResult<(Mesh, Mesh, T)> {
     let (first, second) = (Mesh::start(&etcd.endpoints()[0]).await?, Mesh::start(&etcd.endpoints()[0]).await?);
@@ -27,9 +28,9 @@ async fn on_the_first_of_two<T>(
 
 #[tokio::test]
 async fn an_observer_moves_from_a_member_whose_watches_are_silent() -> TestResult {
-    let etcd = Etcd::start().await?;
+    let etcd = World::start().await?.etcd;
     let observe = async |endpoints: [&str; 2]| {
-        let session = SessionBuilder::connect(endpoints).ttl(Duration::from_secs(3)).patience(LONG).open().await?;
+        let session = secured::builder(endpoints).ttl(Duration::from_secs(3)).patience(LONG).open().await?;
         let mut seen = session.election("name").observe().await?;
         seen.next().await.ok_or("nobody leads")??;
         Ok(seen)
@@ -49,7 +50,7 @@ async fn a_member_that_has_just_failed_is_not_chosen_again_for_a_read() -> TestR
     let second = world.detour()?;
     second.link.set(Mode::Freeze);
     let endpoints = [&first.endpoint, &second.endpoint];
-    let mut client = tenure::connect_client(endpoints, || Ok(tenure::connect_options())).await?;
+    let mut client = tenure::connect_client(endpoints, || Ok(secured::options())).await?;
     client.get("key", None).await?;
     second.link.set(Mode::LateAnswers(Duration::from_millis(400)));
     first.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::TimedOut });
@@ -75,9 +76,9 @@ fn lines(log: &Log, text: &str) -> Vec<String> {
 async fn a_session_without_a_working_way_warns_once_and_keeps_its_lease() -> TestResult {
     let log = Log::default();
     let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
-    let etcd = Etcd::start().await?;
+    let etcd = World::start().await?.etcd;
     let way = Mesh::start(&etcd.endpoints()[0]).await?;
-    let session = Session::connect(&way.endpoint).await?;
+    let session = secured::builder(&way.endpoint).open().await?;
     let kept = session.mutex("kept").lock().await?;
     let released = session.mutex("released").lock().await?;
     way.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::TimedOut });
@@ -100,8 +101,8 @@ async fn a_session_without_a_working_way_warns_once_and_keeps_its_lease() -> Tes
 async fn an_observer_without_a_way_says_that_it_is_cut_off() -> TestResult {
     let log = Log::default();
     let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
-    let etcd = Etcd::start().await?;
-    let viewer = Viewer::new(tenure::connect_client(etcd.endpoints(), || Ok(tenure::connect_options())).await?);
+    let etcd = World::start().await?.etcd;
+    let viewer = Viewer::new(tenure::connect_client(etcd.endpoints(), || Ok(secured::options())).await?);
     let mut seen = viewer.observe("name").await?;
     seen.next().await.ok_or("nobody leads")??;
     etcd.kill(0)?;
@@ -128,12 +129,58 @@ async fn a_slow_answer_to_a_ping_ends_no_connection() -> TestResult {
     Ok(())
 }
 
+/// hyper sends no ping while somebody reads. With a password, the crate itself waits for the answers to pings.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_watch_that_is_read_slowly_stays_until_its_member_freezes() -> TestResult {
+    let world = World::start().await?;
+    enable_auth(&world).await?;
+    let options = || Ok(secured::options().with_user("root", "root"));
+    let mut client = tenure::connect_client(world.etcd.endpoints(), options).await?;
+    let mut watch = client.watch("key", None).await?;
+    watch.message().await?;
+    let changes = 30;
+    for _ in 0..changes {
+        client.put("key", "", None).await?;
+    }
+    let mut seen = 0;
+    while seen < changes {
+        seen += watch.message().await?.ok_or("the watch has ended")?.events().len();
+        sleep(Duration::from_millis(500)).await;
+    }
+    client.put("key", "", None).await?;
+    assert!(soon("the next change", watch.message()).await?.is_some());
+
+    world.etcd.pause(0)?;
+    soon("the watch breaks", watch.message()).await.unwrap_err();
+    Ok(())
+}
+
+/// A request for etcd's own lock is still open when the member ends.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_shutdown_under_open_requests_is_transient() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let mut client =
+        tenure::connect_client(world.etcd.endpoints(), || Ok(secured::secure(ConnectOptions::new()))).await?;
+    client.lock("name", None).await?;
+    let stop = async {
+        until("it waits", async || world.keys("name/").await.len() == 2).await;
+        world.etcd.stop(0).await
+    };
+    let (open, stopped) = tokio::join!(client.lock("name", None), stop);
+    stopped?;
+    let error = tenure::Error::from(open.unwrap_err());
+    assert!(error.is_transient(), "{error:?}");
+    Ok(())
+}
+
 /// Returns a client without pings or time limits whose way has frozen, with a write unanswered. The second way is cut.
 async fn frozen_client(world: &World) -> TestResult<(Client, WatchStream, [Detour; 2])> {
     let ways = [world.detour()?, world.detour()?];
     ways[1].link.set(Mode::Cut);
     let endpoints = ways.each_ref().map(|way| &*way.endpoint);
-    let mut client = tenure::connect_client(endpoints, || Ok(ConnectOptions::new())).await?;
+    let mut client = tenure::connect_client(endpoints, || Ok(secured::secure(ConnectOptions::new()))).await?;
     let mut watch = client.watch("key", None).await?;
     watch.message().await?;
     ways[0].link.set(Mode::Freeze);
@@ -171,8 +218,8 @@ async fn a_renewal_of_the_users_waits_for_the_next_member() -> TestResult {
 
 #[tokio::test]
 async fn the_users_streams_stay_on_a_member_that_serves_them_and_end_when_it_does_not() -> TestResult {
-    let etcd = Etcd::start().await?;
-    let connect = async |endpoints: [&str; 2]| Ok(SessionBuilder::connect(endpoints).ttl(LONG).open().await?);
+    let etcd = World::start().await?.etcd;
+    let connect = async |endpoints: [&str; 2]| Ok(secured::builder(endpoints).ttl(LONG).open().await?);
     let (first, _second, session) = on_the_first_of_two(&etcd, connect).await?;
     let mut client = session.client();
     let lease = client.lease_grant(120, None).await?.id();
@@ -199,7 +246,7 @@ async fn health_checks_leave_no_denial_in_the_log_of_etcd() -> TestResult {
     let world = World::on(Etcd::start().await?).await?;
     enable_auth(&world).await?;
     let connect = async |endpoints: [&str; 2]| {
-        let options = tenure::connect_options().with_user("user", "user");
+        let options = secured::options().with_user("user", "user");
         Ok(SessionBuilder::connect_with(endpoints, options).ttl(LONG).open().await?)
     };
     let (first, _second, session) = on_the_first_of_two(&world.etcd, connect).await?;
@@ -219,7 +266,7 @@ async fn a_slow_etcd_gets_no_copy_of_a_login_a_grant_or_a_read() -> TestResult {
     enable_auth(&world).await?;
     let way = world.detour()?;
     way.link.set(Mode::LateAnswers(Duration::from_millis(1_200)));
-    let options = tenure::connect_options().with_user("user", "user");
+    let options = secured::options().with_user("user", "user");
     let session = SessionBuilder::connect_with(&way.endpoint, options).ttl(LONG).patience(LONG).open().await?;
     // Those of health checks have no token, and so are not "OK".
     let reads = async || world.metric("grpc_server_handled_total", r#"grpc_code="OK",grpc_method="Range""#).await;
@@ -239,9 +286,9 @@ async fn a_slow_etcd_gets_no_copy_of_a_login_a_grant_or_a_read() -> TestResult {
 /// The search for a member that serves watches takes longer than the limit of the write.
 #[tokio::test]
 async fn a_fenced_write_does_not_wait_for_a_search_that_is_about_another_kind() -> TestResult {
-    let etcd = Etcd::start().await?;
+    let etcd = World::start().await?.etcd;
     let way = Mesh::start(&etcd.endpoints()[0]).await?;
-    let session = SessionBuilder::connect(&way.endpoint).ttl(Duration::from_secs(6)).open().await?;
+    let session = secured::builder(&way.endpoint).ttl(Duration::from_secs(6)).open().await?;
     let guard = session.mutex("name").lock().await?;
     way.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::Silence });
     let mut client = session.client();

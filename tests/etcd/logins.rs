@@ -1,12 +1,17 @@
-//! Users and passwords, while authentication is off, when it is switched on, and when a password changes.
+//! Users and passwords, while authentication is off, when it is switched on, when a password changes, and after a restore.
 
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use crate::common::mesh::Mesh;
+use crate::common::proxy::Mode;
+use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
-use crate::common::{self, LONG, TestResult, World, on_etcd, soon, until};
+use crate::common::{self, LONG, TestResult, World, on_etcd, secured, soon, until};
+use futures_util::future::try_join_all;
 use tenure::testing::Etcd;
-use tenure::{Error, Loss, Session, SessionBuilder};
+use tenure::{Error, Loss, Observation, Session, SessionBuilder, Viewer};
+use tokio_stream::StreamExt as _;
 
 /// Takes a lock as whoever has this password.
 async fn lock(world: &World, password: &str) -> TestResult<Output> {
@@ -19,8 +24,11 @@ async fn lock(world: &World, password: &str) -> TestResult<Output> {
 #[tokio::test]
 async fn a_password_is_no_error_before_authentication_is_enabled() -> TestResult {
     on_etcd(async |world: &World| {
+        if secured::is_on() {
+            world.client().auth_disable().await?;
+        }
         let connect = |password| {
-            let options = tenure::connect_options().with_user("root", password);
+            let options = secured::options().with_user("root", password);
             SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).open()
         };
         let session = connect("root").await?;
@@ -28,11 +36,7 @@ async fn a_password_is_no_error_before_authentication_is_enabled() -> TestResult
         let done = lock(world, "root").await?;
         assert!(done.status.success(), "{done:?}");
 
-        let mut client = world.client();
-        client.user_add("root", "root", None).await?;
-        client.role_add("root").await?;
-        client.user_grant_role("root", "root").await?;
-        client.auth_enable().await?;
+        common::enable_auth(world).await?;
 
         let (before, other) = (session.mutex("before"), connect("root").await?);
         let mut next = soon("a place", other.mutex("before").enqueue()).await?;
@@ -69,7 +73,7 @@ async fn logins(world: &World) -> f64 {
 #[tokio::test]
 async fn a_changed_password_is_tried_ever_more_rarely_and_the_new_one_at_once() -> TestResult {
     let world = World::on(Etcd::start().await?).await?;
-    let session = root_session(&world, tenure::connect_options()).await?;
+    let session = root_session(&world, secured::options()).await?;
     let guard = session.mutex("name").lock().await?;
     let mut client = session.client();
     let new = Some(("root".to_owned(), "new".to_owned()));
@@ -95,7 +99,7 @@ async fn a_changed_password_is_tried_ever_more_rarely_and_the_new_one_at_once() 
 #[tokio::test]
 async fn a_time_limit_ends_the_wait_for_a_login_and_not_the_login() -> TestResult {
     let world = World::on(Etcd::start().await?).await?;
-    let session = root_session(&world, tenure::connect_options().with_timeout(Duration::from_secs(2))).await?;
+    let session = root_session(&world, secured::options().with_timeout(Duration::from_secs(2))).await?;
     let client = session.client();
     let before = logins(&world).await;
     world.etcd.pause(0)?;
@@ -112,4 +116,48 @@ async fn a_time_limit_ends_the_wait_for_a_login_and_not_the_login() -> TestResul
     until("the token", async || client.refresh_token().await.is_ok()).await;
     assert_eq!(logins(&world).await, before + 1.0);
     Ok(session.close().await?)
+}
+
+/// etcd waits for the Raft index in an old token, which its new log does not reach. A proxy keeps its connections.
+#[tokio::test]
+async fn clients_log_in_again_after_a_restore() -> TestResult {
+    let world = World::start().await?;
+    secured::age(&world.client()).await?;
+    common::enable_auth(&world).await?;
+    let endpoints = world.etcd.endpoints();
+    let mesh = Mesh::start(&endpoints[0]).await?;
+    let options = || secured::options().with_user("root", "root");
+    let builder = |endpoint: &str| SessionBuilder::connect_with(endpoint, options()).ttl(LONG).patience(LONG);
+    let root = tenure::connect_client(&endpoints, move || Ok(options())).await?;
+    let snapshot = Snapshot::save_by(root.clone(), &world.etcd).await?;
+    let mut sessions = Vec::new();
+    for builder in [builder(&endpoints[0]), builder(&endpoints[0]).isolated_thread(), builder(&mesh.endpoint)] {
+        sessions.push(builder.open().await?);
+    }
+    let mut seen = Viewer::new(root).observe("0").await?;
+
+    snapshot.restore(&world.etcd, Cluster::Same).await?;
+    let campaigns = (0..).zip(&sessions).map(async |(n, session)| session.election(format!("{n}")).campaign("").await);
+    let _terms = soon("all lead", try_join_all(campaigns)).await?;
+    assert!(soon("it is seen", seen.any(|seen| matches!(seen, Ok(Observation::Leader(_))))).await);
+    let index = world.metric("etcd_server_proposals_applied_total", "").await;
+    assert!(index < 1_000.0, "etcd itself may have refused the tokens, at index {index}");
+    Ok(())
+}
+
+/// Requests are overdue, so the token is checked. The check has ended before the third answer comes.
+#[tokio::test]
+async fn slow_answers_cause_no_login() -> TestResult {
+    let world = World::start().await?;
+    common::enable_auth(&world).await?;
+    let way = world.detour()?;
+    let options = secured::options().with_user("root", "root");
+    let session = SessionBuilder::connect_with(&way.endpoint, options).ttl(LONG).patience(LONG).open().await?;
+    let before = logins(&world).await;
+    way.link.set(Mode::LateAnswers(Duration::from_millis(1_200)));
+    for _ in 0..3 {
+        until("an answer", async || session.election("name").leader().await.is_ok()).await;
+    }
+    assert_eq!(logins(&world).await, before);
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! A proxy that answers by itself proves nothing: etcd may have got the request, or may still get it.
 
+use std::collections::HashSet;
+
 use crate::common::mesh::{ENVOY, Fate, Mesh, Says};
 use crate::common::{LONG, TestResult, World, equals, soon};
 use tenure::etcd_client::{Client, Txn, TxnOp};
@@ -9,7 +11,7 @@ use tokio::sync::oneshot;
 use tonic::Code;
 
 /// Each of these would mean "not applied" if only its code or a part of its text counted.
-const ANSWERS: [Says; 12] = [
+const ANSWERS: [Says; 13] = [
     ENVOY,
     Says::Status(Code::Unavailable, "tcp connect error"),
     Says::Status(Code::Unavailable, "the pool has no leader"),
@@ -21,6 +23,7 @@ const ANSWERS: [Says; 12] = [
     Says::Status(Code::Unimplemented, ""),
     Says::Page(502),
     Says::Page(404),
+    Says::Nothing,
     Says::Reset,
 ];
 
@@ -77,6 +80,19 @@ async fn a_proxy_that_asks_for_a_login_causes_no_second_write() -> TestResult {
         assert!(matches!(guard.txn(write()).await, Err(Error::Unknown)));
         assert_eq!(take_writes(&world, "data").await?, 1);
     }
+    Ok(session.close().await?)
+}
+
+#[tokio::test]
+async fn an_empty_answer_ends_no_login_and_no_wait() -> TestResult {
+    let world = World::start().await?;
+    let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let mut seen = HashSet::new();
+    mesh.follow(move |path| seen.insert(path.to_owned()).then_some((Says::Nothing, Fate::Dropped)));
+    let options = tenure::connect_options().with_user("user", "password");
+    let session = SessionBuilder::connect_with(&mesh.endpoint, options).ttl(LONG).patience(LONG).open().await?;
+    mesh.answer_next_txn(Says::Nothing, Fate::Passed);
+    soon("the lock", session.mutex("name").lock()).await?.unlock().await?;
     Ok(session.close().await?)
 }
 

@@ -239,7 +239,7 @@ async fn a_guard_dropped_on_a_thread_without_a_runtime_is_released() -> TestResu
 fn a_session_that_outlives_its_runtime_is_closed() -> TestResult {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let (outer, inner) = (runtime()?, runtime()?);
-    let etcd = outer.block_on(tenure::testing::Etcd::start())?;
+    let etcd = outer.block_on(World::start())?.etcd;
     let (session, guard, ticket) = inner.block_on(async {
         let session = etcd.session(Duration::from_secs(2)).await?;
         let guard = session.mutex("name").lock().await?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::common::log::Log;
 use crate::common::proxy::Mode;
-use crate::common::{Detour, TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{Detour, TestResult, World, equals, on_etcd, secured, soon, until};
 use tenure::testing::FakeEtcd;
-use tenure::{Health, Session, SessionBuilder};
+use tenure::{Health, Session};
 use tokio_util::sync::CancellationToken;
 
 /// It is in jeopardy after 8 s, and lost after 11.76 s.
@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_secs(12);
 /// A session whose renewals alone go over the detour.
 async fn session(world: &World, detour: &Detour) -> TestResult<Session> {
     let client = world.etcd.client().await?;
-    let options = tenure::connect_options();
+    let options = secured::options();
     Ok(Session::builder(client).ttl(TTL).isolated([&detour.endpoint], options).open().await?)
 }
 
@@ -101,10 +101,10 @@ async fn work_under_a_lock_and_a_job_begin_when_renewals_pass() -> TestResult {
 
 #[tokio::test]
 async fn the_warning_names_the_endpoint_the_cause_and_what_follows() -> TestResult {
-    let etcd = tenure::testing::Etcd::start().await?;
+    let etcd = World::start().await?.etcd;
     let log = Log::default();
     let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_writer(log.clone()).finish());
-    let session = SessionBuilder::connect(etcd.endpoints()).ttl(Duration::from_secs(6)).open().await?;
+    let session = secured::builder(etcd.endpoints()).ttl(Duration::from_secs(6)).open().await?;
     etcd.kill(0)?;
     soon("renewals fail", session.health().wait_for(|health| !health.is_safe())).await?;
     let logged = String::from_utf8(log.0.lock().unwrap().clone())?;

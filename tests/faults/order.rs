@@ -17,7 +17,7 @@ async fn callers_that_ask_during_a_restart_hold_in_their_order() -> TestResult {
     on_both(async |world: &World| {
         let mutex = world.session().await?.mutex("name");
         let served = Mutex::new(Vec::new());
-        world.etcd.kill(0)?;
+        world.etcd.end(0).await?;
         let ask = async |caller| {
             sleep(APART * caller).await;
             mutex.with(async |_| served.lock().unwrap().push(caller)).await

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::common::proxy::{self, Mode};
-use crate::common::{LONG, TestResult, World, equals, on, on_both, on_etcd, soon, until};
-use tenure::etcd_client::{Client, CompactionOptions, Txn, TxnOp};
+use crate::common::{LONG, TestResult, World, equals, on, on_both, on_etcd, secured, soon, until};
+use tenure::etcd_client::{Client, CompactionOptions, ConnectOptions, Txn, TxnOp};
 use tenure::testing::Etcd;
 use tenure::{Error, Guard, Loss, Result, Session};
 use tokio::task::JoinHandle;
@@ -41,7 +41,7 @@ impl Queue {
 async fn a_wait_goes_on_over_a_restart() -> TestResult {
     on_both(async |world: &World| {
         let queue = Queue::of(world, &world.session().await?, &world.session().await?).await?;
-        world.etcd.kill(0)?;
+        world.etcd.end(0).await?;
         world.etcd.restart(0).await?;
         queue.goes_on().await
     })
@@ -75,7 +75,7 @@ async fn a_lock_asked_for_and_a_release_made_during_an_outage_happen_after_it() 
     on_both(async |world: &World| {
         let (one, other) = (world.session().await?, world.session().await?);
         let Queue { holder, next } = Queue::of(world, &one, &other).await?;
-        world.etcd.kill(0)?;
+        world.etcd.end(0).await?;
         let unlocking = tokio::spawn(holder.unlock());
         let mutex = one.mutex("name");
         let last = tokio::spawn(async move { mutex.lock().await });
@@ -104,7 +104,7 @@ async fn a_wait_goes_on_over_compactions() -> TestResult {
         };
         compact().await?;
         // The streams break, and where they stood is history.
-        world.etcd.kill(0)?;
+        world.etcd.end(0).await?;
         world.etcd.restart(0).await?;
         compact().await?;
         world.client().delete("other", None).await?;
@@ -159,7 +159,7 @@ async fn a_wait_goes_on_with_one_of_three_members_dead() -> TestResult {
         let (one, other) = (world.session().await?, world.session().await?);
         let queue = Queue::of(world, &one, &other).await?;
         let victim = world.etcd.leader().await?;
-        world.etcd.kill(victim)?;
+        world.etcd.end(victim).await?;
         queue.goes_on().await?;
         for session in [&one, &other] {
             for _ in 0..10 {
@@ -198,7 +198,7 @@ async fn a_wait_goes_on_where_the_users_client_has_no_time_limits() -> TestResul
         let victim = (leader + 1) % 3;
         // The watch stream may stand at any member: take it there.
         let open = async |ttl| -> TestResult<Session> {
-            let client = Client::connect(world.etcd.endpoints(), None).await?;
+            let client = Client::connect(world.etcd.endpoints(), Some(secured::secure(ConnectOptions::new()))).await?;
             Ok(Session::builder(client).ttl(ttl).open().await?)
         };
         let holding = Session::builder(world.etcd.member_client(leader).await?).ttl(LONG).open().await?;
@@ -231,9 +231,9 @@ async fn a_wait_goes_on_where_the_users_client_has_no_time_limits() -> TestResul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_goes_on_where_the_watches_are_at_a_member_that_is_cut_off() -> TestResult {
     let (etcd, links) = proxy::cluster(3).await?;
-    let (endpoints, leader) = (etcd.endpoints(), etcd.leader().await?);
+    let (endpoints, leader) = (secured::endpoints(&etcd), etcd.leader().await?);
     let (alone, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    let client = Client::connect([&endpoints[alone]], None).await?;
+    let client = Client::connect([&endpoints[alone]], Some(secured::secure(ConnectOptions::new()))).await?;
     let waiting = Session::builder(client.clone()).ttl(Duration::from_secs(10)).open().await?;
     let watches = async |count| {
         let there = async || etcd.metric(alone, "etcd_debugging_mvcc_watcher_total", "").await.unwrap_or(0.0);
@@ -244,12 +244,13 @@ async fn a_wait_goes_on_where_the_watches_are_at_a_member_that_is_cut_off() -> T
     for member in [leader, third] {
         client.add_endpoint(&endpoints[member]).await?;
     }
-    client.remove_endpoint(format!("http://{}", endpoints[alone])).await?;
+    let scheme = if secured::is_on() { "https" } else { "http" };
+    client.remove_endpoint(format!("{scheme}://{}", endpoints[alone])).await?;
     let holding = async {
         // An election may still be going on.
         loop {
             // Not where the waits are counted.
-            let client = etcd.member_client(leader).await.expect("it connects when it is used");
+            let client = secured::admin(&endpoints[leader..=leader]).await.expect("it connects when it is used");
             if let Ok(session) = Session::builder(client).ttl(LONG).open().await {
                 return session;
             }
@@ -277,8 +278,9 @@ async fn a_wait_goes_on_where_the_watches_are_at_a_member_that_is_cut_off() -> T
 async fn a_lease_whose_grant_is_not_heard_of_is_given_back() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
+        let client = detour.client().await?;
         detour.link.set(Mode::FreezeAnswers);
-        let opening = Session::builder(detour.client().await?).ttl(LONG).open();
+        let opening = Session::builder(client).ttl(LONG).open();
         let opening = tokio::spawn(opening);
         until("a lease", async || world.leases().await.len() == 1).await;
         let opened = soon("an end", opening).await?;
@@ -294,8 +296,9 @@ async fn a_lease_whose_grant_is_not_heard_of_is_given_back() -> TestResult {
 async fn a_session_opens_with_a_lease_whose_grant_was_not_heard_of_at_first() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
+        let client = detour.client().await?;
         detour.link.set(Mode::FreezeAnswers);
-        let opening = Session::builder(detour.client().await?).ttl(LONG).open();
+        let opening = Session::builder(client).ttl(LONG).open();
         let opening = tokio::spawn(opening);
         until("a lease", async || world.leases().await.len() == 1).await;
         let grants = async || world.metric("grpc_server_handled_total", "grpc_method=\"LeaseGrant\"").await;
@@ -316,7 +319,7 @@ async fn transactions_are_applied_with_one_of_three_members_dead() -> TestResult
     on(Etcd::cluster(3), async |world: &World| {
         let guard = world.session().await?.mutex("name").lock().await?;
         let victim = (world.etcd.leader().await? + 1) % 3;
-        world.etcd.kill(victim)?;
+        world.etcd.end(victim).await?;
         // The first calls notice that a connection is broken, and only a question can then be repeated.
         for _ in 0..30 {
             guard.verify().await?;

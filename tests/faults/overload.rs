@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{LONG, TestResult, World, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, World, on_etcd, secured, soon, until};
 use futures_util::future::try_join_all;
 use tenure::Session;
-use tenure::etcd_client::Client;
+use tenure::etcd_client::{Client, ConnectOptions};
 use tenure::testing::FakeEtcd;
 use tokio::time::{Instant, sleep};
 
@@ -80,7 +80,7 @@ async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestRe
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         // Without pings, which would end the connection.
-        let client = Client::connect([&detour.endpoint], None).await?;
+        let client = Client::connect([&detour.endpoint], Some(secured::secure(ConnectOptions::new()))).await?;
         let session = Session::builder(client).ttl(Duration::from_secs(2)).open().await?;
         let lease = session.lease_id();
         let before = handled(world, "LeaseGrant").await;

@@ -11,7 +11,9 @@ use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot, assert_wiped, wipe};
 use crate::common::tools::{self, TENURE};
-use crate::common::{ByHand, LONG, Progress, TestResult, World, equals, on_etcd, short, soon, until};
+use crate::common::{
+    ByHand, LONG, Progress, TestResult, World, equals, on_etcd, secured, short, skips_secured, soon, until,
+};
 use serde_json::Value;
 use tenure::etcd_client::{GetOptions, KeyValue, WatchOptions};
 use tenure::{Error, FencingToken, Leadership, Loss, MemberInfo, Observation, Observations, Role, Session, Viewer};
@@ -222,6 +224,7 @@ async fn a_pending_request_for_revocation_is_void() -> TestResult {
             let (holder, asking) = (world.session().await?, named(world, "asking").await?);
             let guard = holder.mutex("name").lock().await?;
             asking.mutex("name").request_revocation("old").await?;
+            let lease = asking.lease_id();
             let operator = Operator::prepare(world, way).await?;
             for session in [&holder, &asking] {
                 session.mutex("another").lock().await?.unlock().await?;
@@ -233,6 +236,7 @@ async fn a_pending_request_for_revocation_is_void() -> TestResult {
             let guard = soon("it is free", holder.mutex("name").lock()).await?;
             let requested = ByHand::new(guard.revocation_requested()).poll_until_quiet().await;
             assert!(matches!(requested, Progress::Quiet), "{requested:?}");
+            until("the other session has noticed, too", async || asking.lease_id() != lease).await;
             asking.mutex("name").request_revocation("new").await?;
             assert_eq!(soon("it is asked", guard.revocation_requested()).await.reason(), "new");
             if let Way::Wipe = way {
@@ -310,8 +314,15 @@ async fn leads(seen: &mut Observations, value: &str) -> TestResult {
 async fn a_viewer_sees_who_leads_now() -> TestResult {
     for way in ways() {
         on_etcd(async |world: &World| {
+            // A password does not outlast a restore on the user's own client, nor a wipe of an etcd before 3.4.28.
+            let client = match way {
+                Way::Restore(_) if secured::is_on() => {
+                    tenure::connect_client(world.etcd.endpoints(), || Ok(secured::options())).await?
+                }
+                _ => secured::admin(&world.etcd.endpoints()).await?,
+            };
             let session = world.session().await?;
-            let mut seen = Viewer::new(world.etcd.client().await?).observe("office").await?;
+            let mut seen = Viewer::new(client).observe("office").await?;
             let term = session.election("office").campaign("first").await?;
             leads(&mut seen, "first").await?;
             let operator = Operator::prepare(world, way).await?;
@@ -339,7 +350,8 @@ async fn a_viewer_notices_a_rewind_though_revisions_have_passed_the_old_ones() -
     on_etcd(async |world: &World| {
         let (detour, session) = (world.detour()?, world.session().await?);
         let term = session.election("office").campaign("old").await?;
-        let mut seen = Viewer::new(detour.client().await?).observe("office").await?;
+        let mut seen =
+            Viewer::new(secured::admin(std::slice::from_ref(&detour.endpoint)).await?).observe("office").await?;
         leads(&mut seen, "old").await?;
         detour.link.set(Mode::Cut);
         wipe(&world.etcd).await?;
@@ -422,9 +434,12 @@ impl Documents {
 #[ignore = "long"]
 async fn top_shows_what_there_is() -> TestResult {
     for is_proxied in [false, true] {
+        if is_proxied && skips_secured("the test's grpc-proxy has no TLS") {
+            continue;
+        }
         on_etcd(async |world: &World| {
             let (one, other) = (world.session().await?, world.session().await?);
-            let proxy = GrpcProxy::start(&world.etcd.endpoints(), world.etcd.dir()).await?;
+            let proxy = GrpcProxy::start(&tenure::testing::Etcd::endpoints(&world.etcd), world.etcd.dir()).await?;
             let endpoint = if is_proxied { proxy.endpoint.clone() } else { world.etcd.endpoints()[0].clone() };
             write(world, 100).await?;
             let old = one.mutex("old").lock().await?;

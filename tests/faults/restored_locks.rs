@@ -272,7 +272,7 @@ async fn keys_of_the_user_do_not_turn_a_restart_into_a_rewind() -> TestResult {
         // A new term has the key of an earlier one.
         session.election("office").campaign("").await?.resign().await?;
         let term = session.election("office").campaign("").await?;
-        world.etcd.kill(0)?;
+        world.etcd.end(0).await?;
         world.etcd.restart(0).await?;
 
         let has_asked = async || world.metric("grpc_server_handled_total", "LeaseTimeToLive").await > 0.0;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::common::grpc_proxy::GrpcProxy;
+use crate::common::grpc_proxy::{GrpcProxy, NO_PASSWORDS};
 use crate::common::proxy::Mode;
-use crate::common::{TestResult, World, on, on_etcd, short, soon, until};
+use crate::common::{TestResult, World, on, on_etcd, secured, short, skips_secured, soon, until};
 use tenure::etcd_client::Client;
 use tenure::testing::{Etcd, FakeEtcd};
-use tenure::{Health, Session, SessionBuilder};
+use tenure::{Health, Session};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -96,7 +96,7 @@ async fn four_seconds_without_etcd_end_nothing() -> TestResult {
         let (mut sessions, mut running) = (Vec::new(), JoinSet::new());
         let leaders = if short() { 30 } else { 100 };
         for n in 0..leaders {
-            let session = Session::connect(world.etcd.endpoints()).await?;
+            let session = world.builder().open().await?;
             let (election, over, count) = (session.election(format!("name/{n}")), shutdown.clone(), starts.clone());
             running.spawn(election.run("", over, move |_| {
                 count.fetch_add(1, Ordering::SeqCst);
@@ -141,7 +141,7 @@ async fn four_seconds_without_etcd_end_nothing() -> TestResult {
 #[ignore = "long, and measures time"]
 async fn a_frozen_member_costs_no_short_lease() -> TestResult {
     on(Etcd::cluster(3), async |world: &World| {
-        let session = SessionBuilder::connect(world.etcd.endpoints()).ttl(Duration::from_secs(3)).open().await?;
+        let session = world.builder().ttl(Duration::from_secs(3)).open().await?;
         let leader = world.etcd.leader().await?;
         for follower in (0..3).filter(|member| *member != leader) {
             world.etcd.pause(follower)?;
@@ -158,9 +158,12 @@ async fn a_frozen_member_costs_no_short_lease() -> TestResult {
 #[tokio::test]
 #[ignore = "long, and measures time"]
 async fn a_lease_behind_etcds_proxy_lives() -> TestResult {
+    if skips_secured(NO_PASSWORDS) {
+        return Ok(());
+    }
     on_etcd(async |world: &World| {
         let proxy = GrpcProxy::start(&world.etcd.endpoints(), world.etcd.dir()).await?;
-        let client = Client::connect([&proxy.endpoint], Some(tenure::connect_options())).await?;
+        let client = Client::connect([&proxy.endpoint], Some(secured::options())).await?;
         let session = Session::open(client).await?;
         let time = Duration::from_secs(if short() { 15 } else { 40 });
         assert_eq!(lives(&session, time).await?, 0, "work was asked to end");
