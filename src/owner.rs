@@ -8,7 +8,7 @@ const LEAST_LEASE: i64 = 1 << 32;
 
 /// Returns the lease of a key, or 0 if it has none.
 ///
-/// Only this file reads the field. etcd 3.7.0 to 3.7.4 leave the lease out when only keys are requested
+/// Only this file reads the field. etcd 3.7.0 to 3.7.5 leave the lease out when only keys are requested
 /// (etcd #22209). Then the name of the key tells it, for keys of this crate, of Go's `concurrency` and of `etcdctl`.
 /// For other names the answer is 0. Where the lease of such a key matters, read its value, too.
 #[expect(clippy::disallowed_methods, reason = "everybody else calls this function")]
