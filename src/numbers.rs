@@ -331,7 +331,7 @@ impl Number {
 
     /// Runs `work` while the number is held, and releases it.
     async fn spend<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
-        Runner::under(&self).with(async { work(&self).await }).await
+        Runner::under(&self).with(Box::pin(async { work(&self).await })).await
     }
 }
 

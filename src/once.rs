@@ -157,7 +157,7 @@ impl Once {
     {
         let Some(slot) = self.claim(slot).await? else { return Ok(Ok(None)) };
         let runner = Runner::under(&slot);
-        let output = match runner.complete(async { work().await }).await? {
+        let output = match runner.complete(Box::pin(async { work().await })).await? {
             Ok(output) => output,
             Err(error) => {
                 // Not awaited, since the error need not be `Send`.

@@ -288,7 +288,7 @@ impl Election {
             work(term.clone()).await
         };
         let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
-        let outcome = runner.run(work).await;
+        let outcome = runner.run(Box::pin(work)).await;
 
         let released = if may_choose(&outcome) {
             runner.release_after(self.prepare_resignation(term)).await

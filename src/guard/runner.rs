@@ -12,7 +12,7 @@
 use std::any::Any;
 use std::future::{Future, pending, ready};
 use std::panic::{AssertUnwindSafe, resume_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::slice;
 use std::time::Duration;
 
@@ -95,11 +95,13 @@ impl<'a> Runner<'a> {
 
     /// Runs `work`. When this returns, the work is dropped and its `ending` has fired. Call the user's closure inside
     /// of `work`, so that the rules cover that call, too.
-    pub(crate) async fn run<F: Future>(&self, work: F) -> WorkEnd<F::Output> {
+    ///
+    /// The caller boxes the work. Each future that took it by value would carry a copy, and add to the depth of the
+    /// user's types, which rustc limits.
+    pub(crate) async fn run<F: Future>(&self, work: Pin<Box<F>>) -> WorkEnd<F::Output> {
         let ending = if let Stop::Ending(ending) = self.stop { Some(ending) } else { None };
         let _ending = ending.map(|ending| ending.clone().drop_guard());
-        // Boxed, because each future around it would carry a copy.
-        let work = AssertUnwindSafe(Box::pin(work)).catch_unwind();
+        let work = AssertUnwindSafe(work).catch_unwind();
         let running = async {
             let safe = pin!(unconstrained(self.guards[0].session.core().safe()));
             unless(self.stopped(), safe).await?;
@@ -116,7 +118,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs work that only a loss can stop, and returns its output. A panic goes on after the holds are released.
-    pub(crate) async fn complete<F: Future>(&self, work: F) -> Result<F::Output> {
+    pub(crate) async fn complete<F: Future>(&self, work: Pin<Box<F>>) -> Result<F::Output> {
         let panic = match self.run(work).await {
             WorkEnd::Finished(output) | WorkEnd::Heeded(output) => return Ok(output),
             WorkEnd::Dropped => return Err(Lost::of(self.guards).await.into()),
@@ -128,7 +130,7 @@ impl<'a> Runner<'a> {
     }
 
     /// Does the same, and releases the holds: all that `with` does once it has them.
-    pub(crate) async fn with<F: Future>(self, work: F) -> Result<F::Output> {
+    pub(crate) async fn with<F: Future>(self, work: Pin<Box<F>>) -> Result<F::Output> {
         let output = self.complete(work).await?;
         self.release().await?;
         Ok(output)

@@ -362,7 +362,7 @@ impl MultiGuard {
 
     /// Runs `work` while all locks are held, and releases them.
     async fn with<T>(self, work: impl AsyncFnOnce(&Self) -> T) -> Result<T> {
-        Runner::under_all(&self.guards).with(async { work(&self).await }).await
+        Runner::under_all(&self.guards).with(Box::pin(async { work(&self).await })).await
     }
 
     /// Asks etcd whether you hold all locks at the same moment.

@@ -9,7 +9,7 @@ use crate::guard::runner::Runner;
 
 /// Runs `work` while `guard` holds, and gives the lock back.
 async fn run<T>(guard: Guard, work: impl AsyncFnOnce(&Guard) -> T) -> Result<T> {
-    Runner::under(&guard).with(async { work(&guard).await }).await
+    Runner::under(&guard).with(Box::pin(async { work(&guard).await })).await
 }
 
 /// The same, if there is a guard.

@@ -109,7 +109,7 @@ impl Replica {
             self.turns.take(work).await;
         };
         let runner = Runner::under(&partition).ending(&partition.ending).grace(self.grace);
-        let by_itself = match runner.run(work).await {
+        let by_itself = match runner.run(Box::pin(work)).await {
             WorkEnd::Finished(()) => true,
             WorkEnd::Heeded(()) | WorkEnd::Dropped => false,
             WorkEnd::Panicked(panic) => {

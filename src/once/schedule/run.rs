@@ -119,7 +119,7 @@ impl Schedule<'_> {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
             let working = own_shutdown::notice(&slot.ending, async { work(slot.clone()).await.map_err(text) });
-            let outcome = match runner.run(working).await {
+            let outcome = match runner.run(Box::pin(working)).await {
                 WorkEnd::Finished((result, _)) | WorkEnd::Heeded((result, OwnShutdown::InLastPoll)) => {
                     WorkEnd::Finished(result)
                 }
@@ -140,7 +140,7 @@ impl Schedule<'_> {
     ) -> Result<()> {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).until(&shutdown).grace(self.job.grace);
-            let outcome = runner.run(async { work(slot.due).await.map_err(text) }).await;
+            let outcome = runner.run(Box::pin(async { work(slot.due).await.map_err(text) })).await;
             settle(&slot, outcome, &shutdown).await?;
         }
         Ok(())
