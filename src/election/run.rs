@@ -18,6 +18,15 @@ use crate::guard::runner::{Runner, WorkEnd};
 /// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
 const LONG_TERM: u32 = 30;
 
+/// The call that leads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeadingCall {
+    /// It campaigns again when its work returns.
+    Run,
+    /// It returns the result of its work.
+    TryRun,
+}
+
 impl Election {
     /// Returns the present term if a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone leads,
     /// and `None` otherwise.
@@ -100,7 +109,7 @@ impl Election {
         Fut: Future<Output = ()>,
     {
         let work = move |term| work(term).never_error();
-        self.lead_until(value.into(), shutdown, work, |_, _| None::<Result<()>>).await.map(drop)
+        self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await.map(drop)
     }
 
     /// Campaigns, and leads until the work is finished or fails, or until `shutdown` is cancelled.
@@ -149,12 +158,7 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
-        let last = |outcome, resigned: Result<()>| match outcome {
-            WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => Some(Ok(Err(error))),
-            WorkEnd::Finished(Ok(())) => Some(resigned.map(Ok)),
-            WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped | WorkEnd::Panicked(_) => None,
-        };
-        Ok(self.lead_until(value.into(), shutdown, work, last).await?.unwrap_or(Ok(())))
+        self.lead_until(LeadingCall::TryRun, value.into(), shutdown, work).await
     }
 
     /// Ends the present term of a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone.
@@ -199,15 +203,14 @@ impl Election {
         }
     }
 
-    /// Leads again and again, until `shutdown` fires or `last` returns a result. After each term, `last` gets the
-    /// outcome of the work and that of the resignation.
-    async fn lead_until<F, Fut, E, R>(
+    /// Leads again and again, until `shutdown` fires or the work of a `try_run` has a result.
+    async fn lead_until<F, Fut, E>(
         &self,
+        call: LeadingCall,
         value: Vec<u8>,
         shutdown: CancellationToken,
         mut work: F,
-        last: impl Fn(WorkEnd<Fut::Output>, Result<()>) -> Option<Result<R>>,
-    ) -> Result<Option<R>>
+    ) -> Result<Result<(), E>>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
@@ -217,12 +220,12 @@ impl Election {
         let mut pauses = backoff::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
         let mut has_failed = false;
-        let is_try_run = last(WorkEnd::Finished(Ok(())), Ok(())).is_some();
+        let is_try_run = call == LeadingCall::TryRun;
         loop {
             // Campaign. The candidate states its priority for as long as it waits.
             let term = tokio::select! {
                 biased;
-                () = shutdown.cancelled() => return Ok(None),
+                () = shutdown.cancelled() => return Ok(Ok(())),
                 guard = self.queue.lock(Rule::ELECTION, value.clone()) => {
                     Arc::new(Leadership::new(guard?, shutdown.child_token()))
                 }
@@ -247,13 +250,15 @@ impl Election {
             drop(term);
 
             // The replica has resigned, so the next leader does not wait for what the caller does with the result.
-            if let WorkEnd::Panicked(panic) = outcome {
-                let message = panic.message();
-                tracing::error!(name = self.name(), message, "the work of a leader has panicked");
-                return Err(Error::Panicked { message });
-            }
-            if let Some(result) = last(outcome, resigned) {
-                return result.map(Some);
+            match outcome {
+                WorkEnd::Panicked(panic) => {
+                    let message = panic.message();
+                    tracing::error!(name = self.name(), message, "the work of a leader has panicked");
+                    return Err(Error::Panicked { message });
+                }
+                WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => return Ok(Err(error)),
+                WorkEnd::Finished(Ok(())) if is_try_run => return resigned.map(Ok),
+                WorkEnd::Finished(Ok(())) | WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => {}
             }
 
             // Pause after a short term, so that work that fails at once does not flood etcd with campaigns.
