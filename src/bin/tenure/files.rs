@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fmt, fs, io};
 
 use rustls::RootCertStore;
-use rustls::crypto::ring;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -29,8 +29,8 @@ pub(crate) fn identity(cert: &Path, key: &Path) -> Result<Identity, Failure> {
     let key = File::read("--key", key)?;
     let chain = cert.sections("a certificate")?;
     let private = key.sections::<PrivateKeyDer<'_>>("a private key")?.remove(0);
-    match CertifiedKey::from_der(chain, private, &ring::default_provider()) {
-        Ok(_) => Ok(Identity::from_pem(cert.bytes, key.bytes)),
+    match any_supported_type(&private).and_then(|private| CertifiedKey::new(chain, private).keys_match()) {
+        Ok(()) => Ok(Identity::from_pem(cert.bytes, key.bytes)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(key.wrong(format_args!("it is not the key of {}", cert.name))),
         Err(rustls::Error::InvalidCertificate(why)) if why.to_string().contains("UnsupportedCertVersion") => Err(cert.wrong(
             "the certificate is X.509 v1, and only v3 is supported: sign it again with extensions, as `openssl x509 -req \
