@@ -34,9 +34,9 @@ async fn main() -> anyhow::Result<()> {
     let election = session.election("examples/leader").grace(Duration::from_secs(2));
     let ran = election.run(name.as_str(), shutdown, lead).await;
 
-    session.close().await?;
+    let closed = session.close().await;
     println!("{name} has left");
-    Ok(ran?)
+    Ok(ran.and(closed)?)
 }
 
 /// Cleans up after a term. After a loss the work is dropped at an `await`, so its last line would never run.

@@ -19,8 +19,8 @@ async fn main() -> anyhow::Result<()> {
     let session = tenure::Session::connect(endpoints).await?;
     let day = Duration::from_secs(24 * 60 * 60);
     let ran = session.once("report").claim_every(day)?.run(shutdown()?, report).await;
-    session.close().await?;
-    Ok(ran?)
+    let closed = session.close().await;
+    Ok(ran.and(closed)?)
 }
 
 async fn report(slot: Arc<ScheduledSlot>) -> anyhow::Result<()> {

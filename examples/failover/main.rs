@@ -43,9 +43,10 @@ async fn main() -> anyhow::Result<ExitCode> {
 
     let stage = Stage::set(etcd.endpoints.clone(), namespace.clone())?;
     let played = stop.run_until_cancelled(story::tell(stage, &session)).await;
-    session.close().await?;
+    let closed = session.close().await;
     let Some(played) = played else { return Ok(interrupted()) };
     let timeline = played?;
+    closed?;
 
     nothing_is_left(&etcd.endpoints, &namespace).await?;
     timeline.checked("no key is left in etcd");

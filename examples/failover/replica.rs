@@ -16,6 +16,6 @@ pub(crate) async fn run(role: &Role) -> anyhow::Result<()> {
             role.say("stops its work and resigns", Some(term.token()));
         })
         .await;
-    session.close().await?;
-    Ok(ran?)
+    let closed = session.close().await;
+    Ok(ran.and(closed)?)
 }

@@ -23,8 +23,8 @@ pub(crate) async fn run(name: &str) -> anyhow::Result<()> {
     // When a partition moves to another replica, `ending` fires, and the work has half a second to finish.
     let partitions = session.partitions(NAME, COUNT).grace(Duration::from_millis(500));
     let ran = partitions.run(name, shutdown, |partition| index(partition, name)).await;
-    session.close().await?;
-    Ok(ran?)
+    let closed = session.close().await;
+    Ok(ran.and(closed)?)
 }
 
 /// The work on one partition.

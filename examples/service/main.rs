@@ -94,8 +94,9 @@ async fn serve(address: &str, advertised: Option<&str>, ttl: Duration) -> anyhow
     axum::serve(listener, routes).with_graceful_shutdown(shutdown.cancelled_owned()).await?;
 
     let led = leading.await;
-    session.close().await?;
+    let closed = session.close().await;
     led??;
+    closed?;
     println!("{address} has left");
     Ok(())
 }
