@@ -12,6 +12,9 @@ use super::failover::unanswered::Complaint;
 use crate::error::Error;
 use crate::sync::lock;
 
+/// A patience from this length on stands for "no limit", so the warning does not name it.
+const ENDLESS_PATIENCE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
 /// The command prints the events with this target, and users filter by it. Every event of this file needs it.
 pub(super) const TARGET: &str = "tenure::reach::warnings";
 
@@ -61,7 +64,11 @@ impl Opening {
                     return;
                 }
                 let reason = last.borrow().text.clone();
-                tracing::warn!(target: TARGET, "{reason}; trying for up to {patience:?}");
+                if patience < ENDLESS_PATIENCE {
+                    tracing::warn!(target: TARGET, "{reason}; trying for up to {patience:?}");
+                } else {
+                    tracing::warn!(target: TARGET, "{reason}; trying until etcd answers");
+                }
             });
         }
         Self { reason }

@@ -117,6 +117,17 @@ async fn certificates_and_keys_can_come_from_pipes() -> TestResult {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_candidate_that_stays_names_no_limit() -> TestResult {
+    let closed = crate::common::port::Port::reserve()?;
+    let at = closed.address.to_string();
+    let mut child = tenure(&at, &["elect", "--stay", "name", "value"]).kill_on_drop(true).spawn()?;
+    let mut said = String::new();
+    soon("a warning", BufReader::new(child.stderr.take().ok_or("it is piped")?).read_line(&mut said)).await?;
+    assert!(said.ends_with("; trying until etcd answers\n"), "{said}");
+    Ok(())
+}
+
 /// The command prints the crate's own warning.
 #[tokio::test]
 async fn a_patient_session_says_once_why_it_waits() -> TestResult {
