@@ -107,8 +107,30 @@ async fn a_long_wait_is_explained_without_a_terminal() -> TestResult {
         let said = soon("a line", lines.next_line()).await?;
         assert_eq!(said.as_deref(), Some("tenure: name: waiting: held by one; waiting ahead: two"));
         drop(ahead);
+        let said = soon("a line", lines.next_line()).await?.unwrap_or_default();
+        assert!(said.starts_with("tenure: name: the wait is over: holding with token "), "{said}");
         assert_eq!(soon("it ends", lines.next_line()).await?, None);
         assert!(child.wait().await?.success());
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_end_of_a_long_wait_adds_nothing_to_json_or_to_a_quiet_command() -> TestResult {
+    on_etcd(async |world: &World| {
+        let term = world.session().await?.election("name").campaign("").await?;
+        let start =
+            |flag| tenure(world, &["elect", flag, "name", "value", "--", "true"]).stderr(Stdio::piped()).spawn();
+        let quiet = start("--quiet")?;
+        crate::common::until("it queues", async || world.keys("name/").await.len() == 2).await;
+        let mut json = start("--json")?;
+        let mut lines = BufReader::new(json.stderr.take().ok_or("it is piped")?).lines();
+        assert!(soon("a line", lines.next_line()).await?.is_some_and(|line| line.contains("waiting")));
+        drop(term);
+        assert_eq!(soon("it ends", lines.next_line()).await?, None);
+        assert_eq!(soon("it ends", quiet.wait_with_output()).await?.stderr, b"");
+        assert!(json.wait().await?.success());
         Ok(())
     })
     .await

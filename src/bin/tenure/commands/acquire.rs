@@ -197,10 +197,12 @@ pub(super) async fn wait(
     let name = wanted.name;
 
     // Say who is ahead if the wait is long. Otherwise the command would seem to hang.
+    let mut has_told = false;
     let telling = async {
         if !options.quiet {
             sleep(if stderr().is_terminal() { TERMINAL_WAIT_THRESHOLD } else { LONG_WAIT_THRESHOLD }).await;
             output.note(format_args!("{name}: waiting{}", wanted.obstacle(session).await));
+            has_told = true;
         }
         std::future::pending().await
     };
@@ -212,6 +214,10 @@ pub(super) async fn wait(
     match waited {
         Waited::Held(hold) => {
             hold.safe(session).await.map_err(|loss| Failure::of(name, &loss.into()))?;
+            // Otherwise "waiting" would stay the last line of a log. Without a command, `held` follows.
+            if has_told && !options.command.is_empty() && matches!(output, Output::Text) {
+                output.note(format_args!("{name}: the wait is over: holding with token {}", hold.token()));
+            }
             Ok(Some(hold))
         }
         Waited::HasRun => {
