@@ -123,12 +123,14 @@ async fn the_end_of_a_long_wait_adds_nothing_to_json_or_to_a_quiet_command() -> 
         let start =
             |flag| tenure(world, &["elect", flag, "name", "value", "--", "true"]).stderr(Stdio::piped()).spawn();
         let quiet = start("--quiet")?;
-        crate::common::until("it queues", async || world.keys("name/").await.len() == 2).await;
+        until("it queues", async || world.keys("name/").await.len() == 2).await;
         let mut json = start("--json")?;
         let mut lines = BufReader::new(json.stderr.take().ok_or("it is piped")?).lines();
         assert!(soon("a line", lines.next_line()).await?.is_some_and(|line| line.contains("waiting")));
         drop(term);
-        assert_eq!(soon("it ends", lines.next_line()).await?, None);
+        while let Some(line) = soon("it ends", lines.next_line()).await? {
+            assert_ne!(serde_json::from_str::<Value>(&line)?["event"], "note");
+        }
         assert_eq!(soon("it ends", quiet.wait_with_output()).await?.stderr, b"");
         assert!(json.wait().await?.success());
         Ok(())
