@@ -34,6 +34,7 @@ use crate::backoff::{self, Delays};
 use crate::error::{Error, Result};
 use crate::group::Group;
 use crate::session::Session;
+use crate::telemetry::log_failure;
 use etcd_client::GetOptions;
 
 /// The largest number of partitions. Each costs every replica some memory, and every decision some time.
@@ -152,14 +153,21 @@ impl Partitions {
     ///
     /// If you drop the future, all work is dropped. The partitions are released, and the session leaves the group, in
     /// the background.
-    #[allow(clippy::missing_panics_doc, reason = "the key of a member always has a number")]
     pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, work: F) -> Result<()>
     where
         F: FnMut(Arc<Partition>) -> Fut,
         Fut: Future<Output = ()>,
     {
+        let ended = self.take_part(value.into(), shutdown, work).await;
+        log_failure(self.name(), ended)
+    }
+
+    async fn take_part<F, Fut>(&self, value: Vec<u8>, shutdown: CancellationToken, work: F) -> Result<()>
+    where
+        F: FnMut(Arc<Partition>) -> Fut,
+        Fut: Future<Output = ()>,
+    {
         self.check()?;
-        let value = value.into();
         let member = tokio::select! {
             biased;
             () = shutdown.cancelled() => return Ok(()),

@@ -12,13 +12,15 @@ use tokio::time::Instant;
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::error::Loss;
+use crate::error::{Error, Loss, Result};
 use crate::kind::Kind;
 use crate::sync::lock;
 use crate::token::FencingToken;
 
 /// Whether any version of the `metrics` facade is switched on.
 pub(crate) const HAS_METRICS: bool = cfg!(any(feature = "metrics", feature = "metrics-0-25"));
+
+const STOPPED: &str = "this replica has stopped taking part";
 
 /// Runs `$code` for each version of the facade that is switched on, with `metrics` as the name of that version.
 ///
@@ -76,6 +78,22 @@ pub(crate) fn warn_of_repeated_namespace(namespace: &str, name: &str) {
             format!("{namespace}{name}")
         );
     }
+}
+
+/// Logs the error that ends a call which is meant to run until shutdown. If the call was spawned, its result may be
+/// read only then.
+pub(crate) fn log_failure<T>(name: &str, ended: Result<T>) -> Result<T> {
+    match &ended {
+        // A panic is logged where it is caught.
+        Ok(_) | Err(Error::Closed | Error::Lost(Loss::Closed) | Error::Panicked { .. }) => {}
+        Err(error) => tracing::error!(name, %error, "{STOPPED}"),
+    }
+    ended
+}
+
+/// Does the same for an error of the user's work, which need not be printable.
+pub(crate) fn log_failure_of_work(name: &str) {
+    tracing::error!(name, error = "the work has returned an error", "{STOPPED}");
 }
 
 impl Waiting {

@@ -14,6 +14,7 @@ use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, WorkEnd};
+use crate::telemetry::{log_failure, log_failure_of_work};
 
 /// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
 const LONG_TERM: u32 = 30;
@@ -109,7 +110,8 @@ impl Election {
         Fut: Future<Output = ()>,
     {
         let work = move |term| work(term).never_error();
-        self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await.map(drop)
+        let ended = self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await;
+        log_failure(self.name(), ended).map(drop)
     }
 
     /// Campaigns, and leads until the work is finished or fails, or until `shutdown` is cancelled.
@@ -158,7 +160,11 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
-        self.lead_until(LeadingCall::TryRun, value.into(), shutdown, work).await
+        let ended = self.lead_until(LeadingCall::TryRun, value.into(), shutdown.clone(), work).await;
+        if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() {
+            log_failure_of_work(self.name());
+        }
+        log_failure(self.name(), ended)
     }
 
     /// Ends the present term of a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone.

@@ -86,6 +86,13 @@ impl QueueHandle {
         self.campaign.map(|new| new())
     }
 
+    /// Also logs the campaign, if it is one. Otherwise the log of a standby would be empty.
+    pub(super) fn begin_campaign(&self) -> Option<Box<dyn Campaign>> {
+        let campaign = self.new_campaign()?;
+        tracing::info!(target: "tenure::election", name = self.as_str(), "campaigning");
+        Some(campaign)
+    }
+
     pub(crate) fn session(&self) -> &Session {
         &self.session
     }
@@ -108,7 +115,7 @@ impl QueueHandle {
 
     pub(crate) async fn lock<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<G> {
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
-        self.hold(&mut claim, &mut self.new_campaign()).await?;
+        self.hold(&mut claim, &mut self.begin_campaign()).await?;
         Ok(self.grant(*claim))
     }
 
@@ -123,7 +130,7 @@ impl QueueHandle {
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         claim.reach_within(Progress::Behind, limit.max(LEAST_ANSWER_TIMEOUT)).await?;
         let held =
-            timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.new_campaign())).await;
+            timeout(limit.saturating_sub(begun.elapsed()), self.hold(&mut claim, &mut self.begin_campaign())).await;
         held.map_or_else(|_| Ok(self.not_free()), |held| held.map(|()| Some(self.grant(*claim))))
     }
 

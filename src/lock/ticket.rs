@@ -129,6 +129,6 @@ impl QueueHandle {
     }
 
     fn ticket<G>(&self, claim: Box<Claim>) -> Ticket<G> {
-        Ticket { campaign: self.new_campaign(), claim: Some(claim), queue: self.clone(), granted: PhantomData }
+        Ticket { campaign: self.begin_campaign(), claim: Some(claim), queue: self.clone(), granted: PhantomData }
     }
 }

@@ -24,6 +24,7 @@ use crate::clock::nap;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
+use crate::telemetry::log_failure;
 
 /// How long a slot is remembered by default once the next one is due: by so much a replica's clock may be behind.
 const DEFAULT_KEEP: Duration = Duration::from_secs(60 * 60);
@@ -76,7 +77,8 @@ impl Once {
         shutdown: CancellationToken,
         work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
     ) -> Result<()> {
-        self.claim_every(period)?.run_with_time(shutdown, work).await
+        let schedule = log_failure(self.mutex.name(), self.claim_every(period))?;
+        schedule.run_with_time(shutdown, work).await
     }
 
     /// Runs `work` in one replica at each of `times`, as [`every`](Self::every) does. Returns after the last one.
@@ -115,7 +117,8 @@ impl Once {
         shutdown: CancellationToken,
         work: impl AsyncFnMut(SystemTime) -> Result<(), E>,
     ) -> Result<()> {
-        self.claim_at(times)?.run_with_time(shutdown, work).await
+        let schedule = log_failure(self.mutex.name(), self.claim_at(times))?;
+        schedule.run_with_time(shutdown, work).await
     }
 
     /// Sets how long the work of a schedule may continue after the shutdown, or after its

@@ -11,11 +11,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::Schedule;
 use super::claim::give_try_back;
-use crate::error::{Error, Result};
+use crate::error::{Error, Loss, Result};
 use crate::guard::Guard;
 use crate::guard::own_shutdown::{self, OwnShutdown};
 use crate::guard::runner::{Runner, WorkEnd};
 use crate::once::slot::Slot;
+use crate::telemetry::log_failure;
 
 /// One slot of a [`Schedule`], while this replica [runs](Schedule::run) it.
 ///
@@ -127,7 +128,8 @@ impl Schedule<'_> {
                 WorkEnd::Dropped => WorkEnd::Dropped,
                 WorkEnd::Panicked(panic) => WorkEnd::Panicked(panic),
             };
-            settle(&slot, outcome, &shutdown).await?;
+            let settled = settle(&slot, outcome, &shutdown).await;
+            log_failure(self.job.mutex.name(), settled)?;
         }
         Ok(())
     }
@@ -141,7 +143,8 @@ impl Schedule<'_> {
         while let Some(slot) = self.next_before(&shutdown).await? {
             let runner = Runner::under(&slot).until(&shutdown).grace(self.job.grace);
             let outcome = runner.run(Box::pin(async { work(slot.due).await.map_err(text) })).await;
-            settle(&slot, outcome, &shutdown).await?;
+            let settled = settle(&slot, outcome, &shutdown).await;
+            log_failure(self.job.mutex.name(), settled)?;
         }
         Ok(())
     }
@@ -150,7 +153,7 @@ impl Schedule<'_> {
         let next = tokio::select! {
             biased;
             () = shutdown.cancelled() => None,
-            next = self.next() => next?,
+            next = self.next() => log_failure(self.job.mutex.name(), next)?,
         };
         Ok(next.map(|(due, slot)| Arc::new(ScheduledSlot { slot, due, ending: shutdown.child_token() })))
     }
@@ -168,6 +171,7 @@ async fn settle(
     shutdown: &CancellationToken,
 ) -> Result<()> {
     let slot = &scheduled.slot;
+    let has_failed_by_itself = matches!(outcome, WorkEnd::Finished(Err(_)) | WorkEnd::Panicked(_));
     let error = match outcome {
         WorkEnd::Finished(Ok(())) => match record(slot, shutdown).await {
             Err(error @ (Error::Lost(_) | Error::Unknown)) => format!("it was not recorded: {error}"),
@@ -186,7 +190,11 @@ async fn settle(
         WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped if slot.is_valid() => "renewals were failing".to_owned(),
         WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => slot.lost().await.to_string(),
     };
-    tracing::error!(name = slot.name(), slot = slot.id(), error, "a run of a job has failed");
+    if slot.held_lease().loss() == Some(Loss::Closed) && !has_failed_by_itself {
+        tracing::warn!(name = slot.name(), slot = slot.id(), error, "closing has interrupted a run of a job");
+    } else {
+        tracing::error!(name = slot.name(), slot = slot.id(), error, "a run of a job has failed");
+    }
     slot.report(Some(&error)).await;
     Ok(())
 }
@@ -195,7 +203,8 @@ async fn settle(
 async fn record(slot: &Slot, shutdown: &CancellationToken) -> Result<()> {
     let overdue = async {
         shutdown.cancelled().await;
-        sleep(slot.deadline().remaining()).await;
+        // The slot's own deadline has passed as soon as its release begins.
+        sleep(slot.held_lease().deadline().remaining()).await;
     };
     tokio::select! {
         recorded = slot.finish() => recorded,
