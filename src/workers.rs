@@ -4,7 +4,8 @@
 //!
 //! 1. All timers and sockets, if that worker drove them while the others slept (tokio #4730). A [`Nudger`] wakes
 //!    another.
-//! 2. The task that the blocking task has woken or spawned last. [`share_woken_task`] lets another worker take it.
+//! 2. The task that this worker has woken or spawned last, in the blocking task or just before it.
+//!    [`share_woken_task`] lets another worker take it.
 //!
 //! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger.
 

@@ -10,7 +10,7 @@
 //! 7. `ending` fires without the task of the work, which may compute or block its thread.
 
 use std::any::Any;
-use std::future::{Future, pending, ready};
+use std::future::{Future, pending, poll_fn, ready};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::{Pin, pin};
 use std::slice;
@@ -231,7 +231,12 @@ pub(crate) async fn after_work(
 /// Runs `future` until it completes, or one of the holds ends. Closing the session waits until `future` is dropped.
 pub(crate) async fn while_held<F: Future>(guards: &[Guard], future: F) -> Option<F::Output> {
     let _running = guards[0].session.core().runs.token();
-    let future = pin!(future);
+    let mut future = pin!(future);
+    let future = poll_fn(|context| {
+        // The work may block in any poll, and the worker may just have woken a task of the session.
+        share_woken_task();
+        future.as_mut().poll(context)
+    });
     unless(any_ended(guards), future).await
 }
 
