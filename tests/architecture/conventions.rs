@@ -40,6 +40,14 @@ fn the_heading_is_spelled_in_one_way() {
     }
 }
 
+/// A member answers such a read from its own state, however old that is. No test with one member would notice.
+#[test]
+fn no_read_is_serializable() {
+    for (path, text) in sources() {
+        assert!(!text.contains("with_serializable"), "{}", path.display());
+    }
+}
+
 #[test]
 fn no_file_has_too_much_code() {
     let mut long = Vec::new();

@@ -205,3 +205,20 @@ async fn keys_and_members_move_to_the_next_lease_without_a_gap() -> TestResult {
     }
     Ok(())
 }
+
+/// After a reply was lost, the deletion has another condition.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_somebody_else_has_written_since_is_not_withdrawn() -> TestResult {
+    for loses_reply in [false, true] {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(60)).await?;
+        if loses_reply {
+            etcd.lose_next_reply();
+        }
+        let registration = session.register("service", "ours").await?;
+        session.client().put("service", "theirs", None).await?;
+        registration.withdraw().await?;
+        assert_eq!(session.client().get("service", None).await?.kvs().len(), 1);
+    }
+    Ok(())
+}

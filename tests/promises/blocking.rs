@@ -1,6 +1,6 @@
 //! The rows for a task that blocks one of the runtime's workers. It harms only itself.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::mpsc;
 
@@ -13,6 +13,7 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::calls::{Call, Kind};
 use crate::common::{LONG, TestResult, soon, until};
@@ -82,6 +83,24 @@ fn other_names_are_served_while_a_task_blocks_after_its_call() {
         stage.client.clone().delete(free.key(), None).await.unwrap();
         stage.within(SECOND, "a loss is noticed", free.lost()).await;
         assert_eq!(guard.lease(), lease);
+    });
+}
+
+/// tokio may wake a task of the session on a worker, and then poll the work there first. Here, each poll begins so.
+#[test]
+fn a_task_that_was_woken_just_before_the_work_blocks_still_runs() {
+    on_workers(without_work, USUAL, async |stage| {
+        let mut calling = (stage.call.start)(stage.caller.clone());
+        let woken = TaskTracker::new();
+        let waking = woken.clone();
+        let _running = Running::new(stage.runtime.spawn(poll_fn(move |context| {
+            waking.spawn(async {});
+            calling.as_mut().poll(context)
+        })));
+        let run = stage.run(0).await;
+        stage.order(Order::Block);
+        soon("it blocks", run.obeys.cancelled()).await;
+        until("the task has run", async || woken.is_empty()).await;
     });
 }
 

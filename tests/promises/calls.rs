@@ -13,7 +13,7 @@ use tenure::{Error, FencingToken, Result};
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 
-use crate::stage::Caller;
+use crate::stage::{Caller, VALUE};
 
 /// What a call has returned. A guard in it still holds.
 pub(crate) type Returned = Result<Box<dyn Debug + Send>>;
@@ -114,14 +114,15 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
             c.job().claim_every(c.period())?.run(c.shutdown.clone(), |slot| c.succeed(Some(slot.ending()))).await,
     }
     Leader {
-        "Election::run" => c.election.clone().run("", c.shutdown.clone(), |term| c.serve(term.ending())).await,
+        "Election::run" => c.election.clone().run(VALUE, c.shutdown.clone(), |term| c.serve(term.ending())).await,
     }
     TryLeader {
         "Election::try_run" =>
-            c.election.clone().try_run("", c.shutdown.clone(), |term| c.succeed(Some(term.ending()))).await,
+            c.election.clone().try_run(VALUE, c.shutdown.clone(), |term| c.succeed(Some(term.ending()))).await,
     }
     Partitions {
-        "Partitions::run" => c.partitions().run("", c.shutdown.clone(), |partition| c.serve(partition.ending())).await,
+        "Partitions::run" =>
+            c.partitions().run(VALUE, c.shutdown.clone(), |partition| c.serve(partition.ending())).await,
     }
     Stream {
         "Election::observe" => drain(c.election.observe().await?).await,
@@ -131,36 +132,36 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "Viewer::observe" => drain(c.viewer().observe(&c.name).await?).await,
     }
     Waits {
-        "Election::campaign" => c.election.campaign("").await,
+        "Election::campaign" => c.election.campaign(VALUE).await,
         "Election::candidates" => c.election.candidates().await,
-        "Election::enqueue" => c.election.enqueue("").await?.granted().await,
-        "Election::force_release" => c.election.force_release(nobody()).await,
+        "Election::enqueue" => c.election.enqueue(VALUE).await?.granted().await,
+        "Election::force_release" => c.election.force_release(victim(&c)).await,
         "Election::leader" => c.election.leader().await,
-        "Election::request_revocation" => c.election.request_revocation("").await,
+        "Election::request_revocation" => c.election.request_revocation(VALUE).await,
         "Election::step_down" => step_down(&c).await,
-        "Election::try_campaign" => c.election.try_campaign("").await,
-        "Election::try_campaign_for" => c.election.try_campaign_for("", c.limit()).await,
-        "Group::join" => c.group().join("").await,
+        "Election::try_campaign" => c.election.try_campaign(VALUE).await,
+        "Election::try_campaign_for" => c.election.try_campaign_for(VALUE, c.limit()).await,
+        "Group::join" => c.group().join(VALUE).await,
         "Group::members" => c.group().members().await,
         "Group::wait_for" => c.group().wait_for(2).await,
         "Guard::lost" => Ok::<_, Error>(c.mutex().lock().await?.lost().await),
         "Guard::txn" => c.mutex().lock().await?.txn(Txn::new()).await,
         "Guard::unlock" => c.mutex().lock().await?.unlock().await,
         "Guard::verify" => c.mutex().lock().await?.verify().await,
-        "Leadership::proclaim" => c.election.campaign("").await?.proclaim("news").await,
+        "Leadership::proclaim" => c.election.campaign("").await?.proclaim(VALUE).await,
         "Leadership::resign" => c.election.campaign("").await?.resign().await,
         "Leadership::transfer_to" => transfer(&c).await,
         "Member::leave" => c.group().join("").await?.leave().await,
-        "Member::update" => c.group().join("").await?.update("news").await,
+        "Member::update" => c.group().join("").await?.update(VALUE).await,
         "MultiGuard::lost" => Ok::<_, Error>(c.session.lock_all(c.names()).await?.lost().await),
         "MultiGuard::txn" => c.session.lock_all(c.names()).await?.txn(Txn::new()).await,
         "MultiGuard::unlock" => c.session.lock_all(c.names()).await?.unlock().await,
         "MultiGuard::verify" => c.session.lock_all(c.names()).await?.verify().await,
         "Mutex::enqueue" => c.mutex().enqueue().await,
-        "Mutex::force_release" => c.mutex().force_release(nobody()).await,
+        "Mutex::force_release" => c.mutex().force_release(victim(&c)).await,
         "Mutex::lock" => c.mutex().lock().await,
         "Mutex::queue" => c.mutex().queue().await,
-        "Mutex::request_revocation" => c.mutex().request_revocation("").await,
+        "Mutex::request_revocation" => c.mutex().request_revocation(VALUE).await,
         "Mutex::try_lock" => c.mutex().try_lock().await,
         "Mutex::try_lock_for" => c.mutex().try_lock_for(c.limit()).await,
         "Number::unlock" => c.numbers().take().await?.unlock().await,
@@ -174,14 +175,14 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "ReentrantMutex::queue" => c.owner().queue().await,
         "ReentrantMutex::try_lock" => c.owner().try_lock().await,
         "ReentrantMutex::try_lock_for" => c.owner().try_lock_for(c.limit()).await,
-        "Registration::update" => c.session.register(&c.name, "").await?.update("news").await,
+        "Registration::update" => c.session.register(&c.name, "").await?.update(VALUE).await,
         "Registration::withdraw" => c.session.register(&c.name, "").await?.withdraw().await,
         "RwLock::enqueue_read" => c.rwlock().enqueue_read().await,
         "RwLock::enqueue_write" => c.rwlock().enqueue_write().await,
-        "RwLock::force_release" => c.rwlock().force_release(nobody()).await,
+        "RwLock::force_release" => c.rwlock().force_release(victim(&c)).await,
         "RwLock::queue" => c.rwlock().queue().await,
         "RwLock::read" => c.rwlock().read().await,
-        "RwLock::request_revocation" => c.rwlock().request_revocation("").await,
+        "RwLock::request_revocation" => c.rwlock().request_revocation(VALUE).await,
         "RwLock::try_read" => c.rwlock().try_read().await,
         "RwLock::try_read_for" => c.rwlock().try_read_for(c.limit()).await,
         "RwLock::try_write" => c.rwlock().try_write().await,
@@ -192,20 +193,20 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "Semaphore::acquire_many" => c.semaphore().acquire_many(c.count()).await,
         "Semaphore::enqueue" => c.semaphore().enqueue().await,
         "Semaphore::enqueue_many" => c.semaphore().enqueue_many(c.count()).await,
-        "Semaphore::force_release" => c.semaphore().force_release(nobody()).await,
+        "Semaphore::force_release" => c.semaphore().force_release(victim(&c)).await,
         "Semaphore::queue" => c.semaphore().queue().await,
-        "Semaphore::request_revocation" => c.semaphore().request_revocation("").await,
+        "Semaphore::request_revocation" => c.semaphore().request_revocation(VALUE).await,
         "Semaphore::try_acquire" => c.semaphore().try_acquire().await,
         "Semaphore::try_acquire_for" => c.semaphore().try_acquire_for(c.limit()).await,
         "Semaphore::try_acquire_many" => c.semaphore().try_acquire_many(c.count()).await,
         "Semaphore::try_acquire_many_for" => c.semaphore().try_acquire_many_for(c.count(), c.limit()).await,
         "Session::close" => c.session.close().await,
         "Session::lock_all" => c.session.lock_all(c.names()).await,
-        "Session::register" => c.session.register(&c.name, "").await,
+        "Session::register" => c.session.register(&c.name, VALUE).await,
         "Session::try_lock_all" => c.session.try_lock_all(c.names()).await,
         "Session::try_lock_all_for" => c.session.try_lock_all_for(c.names(), c.limit()).await,
         "Slot::done" => c.job().claim("slot").await?.ok_or(Error::Unknown)?.done().await,
-        "Slot::fail" => Ok::<_, Error>(c.job().claim("slot").await?.ok_or(Error::Unknown)?.fail("no").await),
+        "Slot::fail" => Ok::<_, Error>(c.job().claim("slot").await?.ok_or(Error::Unknown)?.fail(VALUE).await),
         "Ticket::granted" => c.mutex().enqueue().await?.granted().await,
         "Ticket::position" => c.mutex().enqueue().await?.position().await,
         "Viewer::candidates" => c.viewer().candidates(&c.name).await,
@@ -254,7 +255,7 @@ fn the_table_has_every_public_call_that_waits() {
 
 impl Caller {
     /// The first is locked alone, and the other two share a transaction.
-    fn names(&self) -> [String; 3] {
+    pub(crate) fn names(&self) -> [String; 3] {
         [self.name.clone(), format!("{}-second", self.name), format!("{}-third", self.name)]
     }
 
@@ -265,9 +266,9 @@ impl Caller {
     }
 }
 
-/// A token that no holder has.
-fn nobody() -> FencingToken {
-    "1".parse().unwrap()
+/// Unless a row has set a token, one that no holder has.
+fn victim(caller: &Caller) -> FencingToken {
+    *caller.victim.get_or_init(|| "1".parse().unwrap())
 }
 
 /// Reads a stream to its end and beyond, as a `select!` loop does.
@@ -286,7 +287,7 @@ async fn follow<T>(mut channel: watch::Receiver<T>, is_last: fn(&T) -> bool) -> 
 }
 
 async fn step_down(caller: &Caller) -> Result<bool> {
-    let leading = caller.election.clone().run("", caller.shutdown.clone(), |_| std::future::pending());
+    let leading = caller.election.clone().run(VALUE, caller.shutdown.clone(), |_| std::future::pending());
     let stepping_down = async {
         let _ = caller.election.role().wait_for(|role| matches!(role, tenure::Role::Leading(_))).await;
         let stepped_down = caller.election.step_down().await;

@@ -4,9 +4,11 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod arguments;
 mod blocking;
 mod calls;
 mod cases;
+mod logging;
 mod stage;
 mod trying;
 mod waiting;

@@ -1,18 +1,18 @@
 //! What a cell of the table needs: an etcd, a caller, and work that does as it is told.
 
 use std::future::{pending, poll_fn};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tenure::etcd_client::{Client, GetOptions};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{
-    Election, Group, Mutex, NumberPool, Once, Partitions, ReentrantMutex, RwLock, Semaphore, Session, Viewer,
+    Election, FencingToken, Group, Mutex, NumberPool, Once, Partitions, ReentrantMutex, RwLock, Semaphore, Session,
+    Viewer,
 };
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
@@ -36,6 +36,9 @@ pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// What all work returns.
 pub(crate) const OUTPUT: &str = "the output of the work";
 
+/// What calls are given as a value or a reason.
+pub(crate) const VALUE: &str = "the value of the call";
+
 /// Returns why a promise does not apply to a call, if it does not.
 pub(crate) type Exception = fn(&Call) -> Option<&'static str>;
 
@@ -49,7 +52,7 @@ pub(crate) fn in_memory(exception: Exception, cell: impl AsyncFn(&'static Call))
     judge("FakeEtcd", columns(exception).map(|call| (call, passes(call))).collect());
 }
 
-/// Tests a row in memory, and then on a real etcd. There all cells run at once, under names of their own.
+/// Tests a row in memory, and then on a real etcd. There several cells run at once, under names of their own.
 pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
     in_memory(exception, async |call| cell(Stage::new(call, options).await).await);
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -58,7 +61,8 @@ pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl Asyn
             let stage = Stage::on(etcd.clone(), call, options).await;
             (call, AssertUnwindSafe(cell(stage)).catch_unwind().await.is_ok())
         };
-        judge("etcd", join_all(CALLS.iter().filter(|call| exception(call).is_none()).map(passes)).await);
+        let cells = stream::iter(CALLS.iter().filter(|call| exception(call).is_none()));
+        judge("etcd", cells.map(passes).buffer_unordered(8).collect().await);
     });
 }
 
@@ -122,6 +126,13 @@ pub(crate) struct Options {
     pub(crate) count: u32,
     pub(crate) period: Duration,
     pub(crate) grace: Duration,
+    /// How many permits a semaphore has beyond `count`.
+    pub(crate) spare: u32,
+    pub(crate) cooldown: Duration,
+    pub(crate) priority: u32,
+    /// Sets further options of a job.
+    pub(crate) job: fn(Once) -> Once,
+    pub(crate) namespace: &'static str,
 }
 
 /// No test sees the end of a slot with this period.
@@ -130,6 +141,11 @@ pub(crate) const USUAL: Options = Options {
     count: 1,
     period: Duration::from_secs(100 * 365 * 24 * 3_600),
     grace: Duration::ZERO,
+    spare: 0,
+    cooldown: Duration::ZERO,
+    priority: 0,
+    job: |job| job,
+    namespace: "",
 };
 
 /// One call, and the etcd that it talks to.
@@ -153,14 +169,20 @@ impl Stage {
 
     async fn on(etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
         let ttl = if matches!(*etcd, Backend::Fake(_)) { TTL } else { LONG };
-        Self::with(etcd.session(ttl).await.unwrap(), etcd, call, options).await
+        let session = match options.namespace {
+            "" => etcd.session(ttl).await,
+            namespace => Session::builder(etcd.client().await.unwrap()).ttl(ttl).namespace(namespace).open().await,
+        };
+        Self::with(session.unwrap(), etcd, call, options).await
     }
 
     async fn with(session: Session, etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
         let is_virtual = matches!(*etcd, Backend::Fake(_));
         let caller = Caller {
             name: call.name.to_owned(),
-            election: session.election(call.name).grace(options.grace).min_term(SECOND),
+            election: session.election(call.name).grace(options.grace).min_term(SECOND).priority(options.priority),
+            owner: OnceLock::new(),
+            victim: OnceLock::new(),
             session,
             options,
             is_virtual,
@@ -244,6 +266,8 @@ pub(crate) enum Order {
 pub(crate) struct Run {
     /// It never fires if the work gets none.
     pub(crate) ending: CancellationToken,
+    /// The work has got its order.
+    pub(crate) obeys: CancellationToken,
     /// The work has returned, or was dropped.
     pub(crate) over: CancellationToken,
 }
@@ -254,6 +278,10 @@ pub(crate) struct Caller {
     pub(crate) session: Session,
     pub(crate) election: Election,
     pub(crate) shutdown: CancellationToken,
+    /// Without it, each call is another owner of the re-entrant mutex.
+    pub(crate) owner: OnceLock<ReentrantMutex>,
+    /// The hold to end by force.
+    pub(crate) victim: OnceLock<FencingToken>,
     options: Options,
     is_virtual: bool,
     order: watch::Sender<Order>,
@@ -272,10 +300,11 @@ impl Caller {
     }
 
     pub(crate) async fn serve(&self, ending: CancellationToken) {
-        let run = Run { ending, over: CancellationToken::new() };
+        let run = Run { ending, obeys: CancellationToken::new(), over: CancellationToken::new() };
         let _over = run.over.clone().drop_guard();
         self.runs.send_modify(|runs| runs.push(run.clone()));
         let order = *self.order.subscribe().wait_for(|order| *order != Order::Wait).await.unwrap();
+        run.obeys.cancel();
         match order {
             Order::Wait => pending().await,
             Order::BeBusy => busy(|| take_time(self.is_virtual)).await,
@@ -289,7 +318,8 @@ impl Caller {
             Order::Panic => {
                 // The next run waits.
                 self.order.send_replace(Order::Wait);
-                panic!("{OUTPUT}");
+                // Without the hook, whose backtrace would stop the thread of all cells.
+                resume_unwind(Box::new(OUTPUT.to_owned()));
             }
         }
     }
@@ -317,7 +347,7 @@ impl Caller {
     }
 
     pub(crate) fn owner(&self) -> ReentrantMutex {
-        self.mutex().reentrant()
+        self.owner.get().cloned().unwrap_or_else(|| self.mutex().reentrant())
     }
 
     pub(crate) fn rwlock(&self) -> RwLock {
@@ -325,15 +355,15 @@ impl Caller {
     }
 
     pub(crate) fn semaphore(&self) -> Semaphore {
-        self.session.semaphore(&self.name, self.count())
+        self.session.semaphore(&self.name, self.count() + self.options.spare)
     }
 
     pub(crate) fn numbers(&self) -> NumberPool {
-        self.session.numbers(&self.name, self.count())
+        self.session.numbers(&self.name, self.count()).cooldown(self.options.cooldown)
     }
 
     pub(crate) fn job(&self) -> Once {
-        self.session.once(&self.name).grace(self.options.grace)
+        (self.options.job)(self.session.once(&self.name)).grace(self.options.grace)
     }
 
     pub(crate) fn group(&self) -> Group {
@@ -345,7 +375,7 @@ impl Caller {
     }
 
     pub(crate) fn viewer(&self) -> Viewer {
-        Viewer::new(self.session.client().clone())
+        Viewer::new(self.session.client().clone()).namespace(self.options.namespace)
     }
 }
 

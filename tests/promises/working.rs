@@ -24,7 +24,7 @@ pub(crate) fn without_work(call: &Call) -> Option<&'static str> {
     (!call.runs_work()).then_some("it runs no work")
 }
 
-fn without_shutdown(call: &Call) -> Option<&'static str> {
+pub(crate) fn without_shutdown(call: &Call) -> Option<&'static str> {
     without_work(call).or((!call.has_shutdown()).then_some("it has no shutdown token"))
 }
 

@@ -103,4 +103,21 @@ mod tests {
             assert_eq!(guard.verify().await.is_ok(), stays);
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_that_is_created_anew_just_before_its_deletion_stays() {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(60)).await.unwrap();
+        session.client().put("key", "", None).await.unwrap();
+        let overdue = [(Key::from(&b"key"[..]), etcd.revision())];
+        let one_way = Duration::from_millis(20);
+        etcd.latency(one_way);
+        let create_anew = async {
+            tokio::time::sleep(3 * one_way / 2).await;
+            etcd.delete("key");
+            session.client().put("key", "", None).await.unwrap();
+        };
+        tokio::join!(delete_remaining(session.core(), &overdue), create_anew).0.unwrap();
+        assert!(etcd.delete("key"), "the new key is gone");
+    }
 }
