@@ -7,13 +7,12 @@ use std::{fs, io};
 use crate::common::command::{program, tenure};
 use crate::common::tools::TENURE;
 use crate::common::{self, LONG, TestResult, World, on, soon, until};
-use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
 use tenure::etcd_client::{Client, Permission, PermissionType, RoleRevokePermissionOptions};
 use tenure::testing::Etcd;
 use tenure::{Error, Observation, Session, SessionBuilder, Viewer};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::runtime::Handle;
-use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 
 const PERMISSION_DENIED: i32 = 7;
@@ -303,7 +302,7 @@ async fn commands_log_in_and_read_with_one_of_three_members_frozen() -> TestResu
         let frozen = (world.etcd.leader().await? + 1) % 3;
         world.etcd.pause(frozen)?;
         let commands = (0..30).map(|_| async { tenure(world, &["--user=root:root", "ls"]).output().await });
-        let outputs = soon("all are answered", join_all(commands)).await;
+        let outputs = soon("all are answered", stream::iter(commands).buffer_unordered(5).collect::<Vec<_>>()).await;
         world.etcd.resume(frozen)?;
         let failed: Vec<_> =
             outputs.iter().filter(|output| !output.as_ref().is_ok_and(|o| o.status.success())).collect();

@@ -173,7 +173,7 @@ async fn the_processes_of_a_command_end_before_its_hold() -> TestResult {
                 Ok(Err(error)) => Some(format!("{end:?}, {left:?}: {error}")),
                 Err(_) => Some(format!("{end:?}, {left:?}")),
             });
-        let failures: Vec<_> = stream::iter(tried).buffer_unordered(15).collect().await;
+        let failures: Vec<_> = stream::iter(tried).buffer_unordered(10).collect().await;
         assert_eq!(failures.into_iter().flatten().collect::<Vec<_>>(), [""; 0]);
         forget_all(world).await
     })

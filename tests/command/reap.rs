@@ -23,7 +23,7 @@ use crate::cli::{code, output};
 use crate::common::command::{Running, program, tenure};
 use crate::common::log::Log;
 use crate::common::tools::TENURE;
-use crate::common::{LONG, TestResult, World, equals, holds, on_both, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, World, equals, holds, on_both, on_etcd, opened, soon, until};
 use crate::permissions::with_role;
 
 /// The test that plays a holder if it is started again with [`DIR`].
@@ -170,7 +170,7 @@ fn follow(world: &World, dir: &Path) -> TestResult<Running> {
 }
 
 async fn open(world: &World, dir: &Path, ttl: Duration) -> TestResult<Session> {
-    Ok(world.builder().ttl(ttl).lease_dir(dir).open().await?)
+    Ok(opened(|| world.builder().ttl(ttl).lease_dir(dir)).await?)
 }
 
 #[test]
@@ -180,9 +180,9 @@ fn a_crash_ends_the_lease_at_once() -> TestResult {
     }
     Builder::new_current_thread().enable_all().build()?.block_on(on_etcd(async |world| {
         let standby = world.session().await?;
-        let endings = ["kill", "abort", "exit", "panic"].into_iter();
-        let cases = endings.flat_map(|ending| ["restart", "once", "follow"].map(|reaper| (ending, reaper)));
-        try_join_all(cases.map(|(ending, reaper)| crash(world, &standby, ending, reaper))).await?;
+        for ending in ["kill", "abort", "exit", "panic"] {
+            try_join_all(["restart", "once", "follow"].map(|reaper| crash(world, &standby, ending, reaper))).await?;
+        }
         Ok(())
     }))
 }

@@ -7,7 +7,7 @@ use tenure::Session;
 use tenure::etcd_client::Client;
 use tenure::testing::{Etcd, FakeEtcd, Result};
 
-use super::secured;
+use super::{opened, secured};
 
 type Connected = std::result::Result<Client, etcd_client::Error>;
 
@@ -36,7 +36,7 @@ impl Backend {
 
     pub(crate) async fn session(&self, ttl: Duration) -> tenure::Result<Session> {
         match self {
-            Self::Real(_) => secured::builder(self.endpoints()).ttl(ttl).open().await,
+            Self::Real(_) => opened(|| secured::builder(self.endpoints()).ttl(ttl)).await,
             Self::Fake(etcd) => etcd.session(ttl).await,
         }
     }

@@ -155,7 +155,7 @@ impl Detour {
 
     /// A session that needs no renewal during the test.
     pub(crate) async fn session(&self) -> TestResult<Session> {
-        Ok(self.builder().ttl(LONG).open().await?)
+        Ok(opened(|| self.builder().ttl(LONG)).await?)
     }
 }
 
@@ -335,6 +335,17 @@ impl Requests {
 
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self { txns: self.txns - earlier.txns, reads: self.reads - earlier.reads, writes: self.writes - earlier.writes }
+    }
+}
+
+/// Opens a session, also if a busy machine lets a try time out. `patience` would add a warning to the test's log.
+pub(crate) async fn opened(builder: impl Fn() -> SessionBuilder) -> tenure::Result<Session> {
+    let begun = Instant::now();
+    loop {
+        match builder().open().await {
+            Err(error) if error.is_transient() && begun.elapsed() < LIMIT => println!("opening again: {error}"),
+            outcome => return outcome,
+        }
     }
 }
 

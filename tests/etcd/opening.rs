@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, on_etcd, until};
+use crate::common::{LONG, TestResult, World, equals, on_etcd, until};
 use tenure::etcd_client::{Client, ConnectOptions};
 use tenure::{Error, Session, SessionBuilder};
 use tokio::time::{Instant, timeout};
@@ -84,10 +84,18 @@ async fn hundreds_of_sessions_open_at_once_on_one_connection() -> TestResult {
             sessions.push(session.await??);
         }
         assert_eq!(detour.connections(), 1);
+        let used: Vec<_> = sessions.iter().map(Session::lease_id).collect();
         let closing: Vec<_> =
             sessions.into_iter().map(|session| tokio::spawn(async move { session.close().await })).collect();
         for closed in closing {
             closed.await??;
+        }
+
+        // After a stall, a revocation can overtake a hedged grant. That lease has no keys, and expires.
+        equals("keys", Vec::<String>::new(), async || world.keys("").await).await;
+        for lease in world.leases().await.into_iter().filter(|lease| !used.contains(lease)) {
+            // Its revocation may still come.
+            let _ = world.client().lease_revoke(lease).await;
         }
         Ok(())
     })
