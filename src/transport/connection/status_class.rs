@@ -2,7 +2,8 @@
 
 use std::error::Error as _;
 
-use http::{Response, StatusCode, header::CONTENT_TYPE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::{Response, StatusCode};
 use tonic::{Code, Status, body::Body};
 
 use crate::error::{NO_MEMBER, shows_wrong_setting};
@@ -70,7 +71,10 @@ fn is_grpc(response: &Response<Body>) -> bool {
 }
 
 fn is_empty(response: &Response<Body>) -> bool {
-    response.status() == StatusCode::OK && !response.headers().contains_key(CONTENT_TYPE)
+    let headers = response.headers();
+    let has_content =
+        headers.contains_key(CONTENT_TYPE) || headers.get(CONTENT_LENGTH).is_some_and(|bytes| bytes != "0");
+    response.status() == StatusCode::OK && !has_content
 }
 
 fn of_page(status: StatusCode) -> Status {
@@ -85,4 +89,17 @@ fn of_page(status: StatusCode) -> Status {
 
 fn no_member(said: &str) -> Status {
     Status::unavailable(format!("{NO_MEMBER} ({said})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_without_a_type_is_no_empty_answer() {
+        for (bytes, code) in [(0, Code::Unavailable), (2, Code::Unimplemented)] {
+            let response = translate(Response::builder().header(CONTENT_LENGTH, bytes).body(Body::empty()).unwrap());
+            assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), code);
+        }
+    }
 }
