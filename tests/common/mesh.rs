@@ -57,6 +57,8 @@ pub(crate) enum Says {
     Page(u16),
     /// HTTP status 200 and nothing else, as from a member with TLS that shuts down.
     Nothing,
+    /// What nginx answers if it has chosen a member that is down.
+    BadGateway,
     /// It resets the stream with REFUSED_STREAM.
     Reset,
 }
@@ -328,6 +330,7 @@ impl Says {
         match self {
             Self::Status(code, text) => Status::new(code, text).into_http(),
             Self::Nothing => StatusCode::OK.into_response(),
+            Self::BadGateway => ([("server", "nginx")], Self::Page(502).response()).into_response(),
             Self::Reset => {
                 let refused = stream::iter([Err::<Vec<u8>, _>(h2::Error::from(h2::Reason::REFUSED_STREAM))]);
                 ([(CONTENT_TYPE, "application/grpc")], axum::body::Body::from_stream(refused)).into_response()

@@ -3,7 +3,7 @@
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use crate::common::mesh::Mesh;
+use crate::common::mesh::{Fate, Mesh, Says, TXN};
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
@@ -118,7 +118,8 @@ async fn a_time_limit_ends_the_wait_for_a_login_and_not_the_login() -> TestResul
     Ok(session.close().await?)
 }
 
-/// etcd waits for the Raft index in an old token, which its new log does not reach. A proxy keeps its connections.
+/// etcd waits for the Raft index in an old token, which its new log does not reach. The proxy keeps its connections,
+/// and answers as if one of five members were down.
 #[tokio::test]
 async fn clients_log_in_again_after_a_restore() -> TestResult {
     let world = World::start().await?;
@@ -135,6 +136,10 @@ async fn clients_log_in_again_after_a_restore() -> TestResult {
         sessions.push(builder.open().await?);
     }
     let mut seen = Viewer::new(root).observe("0").await?;
+
+    let mut fails = [true, false, false, false, false].into_iter().cycle();
+    mesh.follow(move |path| (path == TXN && fails.next()?).then_some((Says::BadGateway, Fate::Dropped)));
+    soon("the proxy has shown itself", sessions[2].mutex("name").lock()).await?.unlock().await?;
 
     snapshot.restore(&world.etcd, Cluster::Same).await?;
     let campaigns = (0..).zip(&sessions).map(async |(n, session)| session.election(format!("{n}")).campaign("").await);
