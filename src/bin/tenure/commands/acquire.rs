@@ -138,6 +138,7 @@ impl<'a> Wanted<'a> {
 }
 
 /// How a wait ended.
+#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
 pub(super) enum Waited {
     Held(Hold),
     NotFree,
