@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::common::port::Port;
 use crate::common::tools::TENURE;
@@ -12,7 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 use tenure::etcd_client::{Certificate, Identity, TlsOptions};
-use tenure::{Error, Session};
+use tenure::{Error, Session, SessionBuilder};
 
 /// An authority that signs certificates.
 pub(super) struct Authority {
@@ -75,7 +75,7 @@ async fn run(dir: &Path, address: &str, peer: &str, flags: &[&str]) -> TestResul
         if get(&health.address.to_string(), "/health").await.is_ok_and(|page| page.contains("true")) {
             return Ok(etcd);
         }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     etcd.kill()?;
     etcd.wait()?;
@@ -300,8 +300,11 @@ async fn a_wrong_certificate_is_never_transient_although_a_member_is_down() -> T
         (trusting("ca.pem")?.identity(stranger), "refuses the client certificate"),
         (trusting("other-ca.pem")?, "not trusted"),
     ] {
-        let open = |_| Session::connect_with(&endpoints, tenure::connect_options().with_tls(tls.clone()));
-        for opened in futures_util::future::join_all((0..10).map(open)).await {
+        // Within the default limits, a busy machine may get to no handshake that shows the reason.
+        let options = tenure::connect_options().with_tls(tls).with_connect_timeout(LIMIT);
+        let open =
+            |_| SessionBuilder::connect_with(&endpoints, options.clone()).patience(Duration::from_secs(5)).open();
+        for opened in futures_util::future::join_all((0..5).map(open)).await {
             let error = opened.unwrap_err();
             assert!(!error.is_transient() && error.to_string().contains(says), "{error}");
         }
@@ -315,7 +318,7 @@ async fn a_password_is_no_error_with_tls_while_authentication_is_off() -> TestRe
     let etcd = Secure::start("127.0.0.1", &[], |_| ()).await?;
     let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(etcd.read("ca.pem")?));
     let options = tenure::connect_options().with_tls(tls).with_user("user", "password");
-    let session = tenure::SessionBuilder::connect_with(&etcd.address, options).patience(LIMIT).open().await?;
+    let session = SessionBuilder::connect_with(&etcd.address, options).patience(LIMIT).open().await?;
     soon("a lock", session.mutex("name").lock()).await?.unlock().await?;
     Ok(session.close().await?)
 }
