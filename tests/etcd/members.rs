@@ -118,7 +118,9 @@ async fn moves(authentication: Authentication) -> TestResult {
     let (first, options) = (Member::first().await?, tenure::connect_options());
     let mut client = first.client(options.clone()).await?;
     let second = Member::join(&mut client, &[&first], MemberAddOptions::new()).await?;
-    until("both members are there", async || client.clone().put("ready", "", None).await.is_ok()).await;
+    // A new member may vote for seconds before the list has its address. Only then does it serve.
+    let operator = second.client(options.clone()).await?;
+    until("both members are there", async || operator.clone().put("ready", "", None).await.is_ok()).await;
     let options = match authentication {
         Authentication::Off => options,
         Authentication::On => {
