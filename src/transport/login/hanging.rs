@@ -37,6 +37,10 @@ impl HangingToken {
     pub(crate) async fn look_for(&self, link: &Link, overdue: &Notify) {
         loop {
             overdue.notified().await;
+            // The token is being replaced, and etcd may be busy with passwords.
+            if !link.health.open_logins.is_empty() {
+                continue;
+            }
             // While authentication is off, each login gives the same empty token.
             let Some(token) = link.token().filter(|token| !token.is_empty()) else { continue };
             let next = Instant::now() + CALL_TIMEOUT;
