@@ -161,7 +161,8 @@ impl Election {
         Fut: Future<Output = Result<(), E>>,
     {
         let ended = self.lead_until(LeadingCall::TryRun, value.into(), shutdown.clone(), work).await;
-        if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() {
+        let is_closing = self.queue.session().core().closing().now_or_never().is_some();
+        if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() && !is_closing {
             log_failure_of_work(self.name());
         }
         log_failure(self.name(), ended)

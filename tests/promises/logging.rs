@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -85,6 +86,28 @@ fn a_shutdown_or_close_logs_no_error() {
                 let _ = soon("it returns", running).await.unwrap();
                 assert_eq!(count(&log, "ERROR", call), 0, "{}", log.written());
             }
+        }
+    });
+}
+
+#[test]
+fn work_that_fails_because_of_a_shutdown_or_close_logs_no_error() {
+    let exception = |call: &Call| (call.kind != Kind::TryLeader).then_some("an error of its work does not end it");
+    in_memory(exception, async |call| {
+        for closes in [false, true] {
+            let (log, _logging) = Log::of_thread();
+            let stage = Stage::new(call, USUAL).await;
+            let caller = &stage.caller;
+            let failing = caller.election.clone().try_run("", caller.shutdown.clone(), |_| async {
+                if closes {
+                    assert!(caller.session.close().now_or_never().is_none(), "it waits for the work");
+                } else {
+                    caller.shutdown.cancel();
+                }
+                Err(())
+            });
+            soon("it returns", failing).await.unwrap().unwrap_err();
+            assert_eq!(count(&log, "ERROR", call), 0, "{}", log.written());
         }
     });
 }
