@@ -144,6 +144,8 @@ async fn the_check_of_a_sidecar_fails_after_a_loss() -> TestResult {
         world.client().delete(key, None).await?;
         assert!(sidecar.line().await?.starts_with("lost office"));
         assert!(get(address, "/").await?.starts_with("HTTP/1.1 503"));
+        // A signal that comes before the term is over gives the exit code of the loss.
+        equals("it campaigns again", 2, async || world.keys("office/").await.len()).await;
         stop(sidecar).await
     })
     .await
