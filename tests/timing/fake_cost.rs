@@ -16,15 +16,24 @@ fn processor_time() -> Duration {
     Duration::new(time.tv_sec.try_into().expect("no negative time"), time.tv_nsec.try_into().expect("below a second"))
 }
 
-/// Returns how many bare reads take this time.
-async fn in_reads(etcd: &FakeEtcd, time: Duration) -> Result<f64> {
-    const READS: u32 = 1_000;
+/// Calls `work` so many times, and returns how many bare reads take as long as all calls together.
+///
+/// Work and reads take turns, because the speed of a shared machine can double within a second.
+async fn in_reads(etcd: &FakeEtcd, calls: u32, work: impl AsyncFn() -> Result<()>) -> Result<f64> {
+    const READS: u32 = 50;
     let mut client = etcd.client().await?;
-    let begun = processor_time();
-    for _ in 0..READS {
-        client.get("key", None).await?;
+    let (mut working, mut reading) = (Duration::ZERO, Duration::ZERO);
+    for _ in 0..calls {
+        let begun = processor_time();
+        work().await?;
+        let worked = processor_time();
+        for _ in 0..READS {
+            client.get("key", None).await?;
+        }
+        working += worked.saturating_sub(begun);
+        reading += processor_time().saturating_sub(worked);
     }
-    Ok(time.div_duration_f64((processor_time() - begun) / READS))
+    Ok(working.div_duration_f64(reading / (calls * READS)))
 }
 
 #[tokio::test(start_paused = true)]
@@ -33,12 +42,13 @@ async fn thousands_of_renewals_take_little() -> Result<()> {
     let _machine = crate::whole_machine().await;
     let etcd = FakeEtcd::new();
     let sessions = [etcd.session(TTL).await?, etcd.session(TTL).await?, etcd.session(TTL).await?];
-    let begun = processor_time();
     // Each session renews its lease six times per TTL.
-    sleep(180 * TTL).await;
-    let took = processor_time() - begun;
-    let reads = in_reads(&etcd, took / 3_240).await?;
-    println!("3,240 renewals took {took:?}, each as long as {reads:.1} reads");
+    let renew = async || {
+        sleep(3 * TTL).await;
+        Ok(())
+    };
+    let reads = in_reads(&etcd, 60, renew).await? / 3_240.0;
+    println!("each of 3,240 renewals took as long as {reads:.1} reads");
     assert!(reads < 8.0, "{reads}");
     assert!(sessions.iter().all(|session| session.health().borrow().is_safe()));
     Ok(())
@@ -51,13 +61,14 @@ async fn a_thousand_turns_take_little() -> Result<()> {
     let etcd = FakeEtcd::new();
     let session = etcd.session(TTL).await?;
     let mutex = session.mutex("jobs");
-    let begun = processor_time();
-    for _ in 0..1_000 {
-        mutex.lock().await?.unlock().await?;
-    }
-    let took = processor_time() - begun;
-    let reads = in_reads(&etcd, took / 1_000).await?;
-    println!("1,000 turns took {took:?}, each as long as {reads:.1} reads");
+    let take_turns = async || {
+        for _ in 0..20 {
+            mutex.lock().await?.unlock().await?;
+        }
+        Ok(())
+    };
+    let reads = in_reads(&etcd, 50, take_turns).await? / 1_000.0;
+    println!("each of 1,000 turns took as long as {reads:.1} reads");
     assert!(reads < 12.0, "{reads}");
     Ok(())
 }
