@@ -70,7 +70,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        line: ["3.5", "3.6"]
+        line: ["3.5", "3.6", "3.7"]
     steps:
       - uses: actions/checkout@v4
       - uses: Swatinem/rust-cache@v2
