@@ -24,7 +24,7 @@ jobs:
       - run: rustup run "$LINTS" .ci/run
 
   all-checks:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -35,7 +35,7 @@ jobs:
       - run: rustup run "$LINTS" scripts/check --all
 
   oldest-rust:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
@@ -44,7 +44,7 @@ jobs:
       - run: cargo +1.88 check --locked --all-features --all-targets
 
   other-systems:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     strategy:
       fail-fast: false
@@ -65,7 +65,7 @@ jobs:
           TARGET_AR: "true"
 
   other-etcds:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     strategy:
       fail-fast: false
@@ -80,7 +80,7 @@ jobs:
           TENURE_ETCD=$etcd scripts/test -- --include-ignored --skip families:: --skip engine:: --skip storms::
 
   new-machine:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
