@@ -8,6 +8,6 @@ COPY . .
 RUN cargo install --locked --features cli --path . --root /usr/local
 
 # Without a shell and a package manager. Contains the C library and the certificates of public authorities.
-FROM gcr.io/distroless/cc-debian12:nonroot
+FROM gcr.io/distroless/cc-debian13:nonroot
 COPY --from=build /usr/local/bin/tenure /usr/local/bin/tenure
 ENTRYPOINT ["tenure"]
