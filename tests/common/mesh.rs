@@ -49,6 +49,9 @@ pub(crate) const ENVOY: Says = Says::Status(
     "upstream connect error or disconnect/reset before headers. reset reason: connection termination",
 );
 
+/// What nginx and Traefik answer without a route, and what Envoy does.
+pub(crate) const NO_ROUTE: [Says; 2] = [Says::Page(404), Says::Status(Code::Unimplemented, "")];
+
 /// An answer of the proxy's own.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Says {
@@ -93,6 +96,8 @@ pub(crate) enum Symptom {
     /// Nothing passes in either direction, until the member is well again.
     #[default]
     Silence,
+    /// The same, but for reads without a token: etcd refuses those before it opens its database.
+    LockedDatabase,
     /// Requests and streams end with etcd's "request timed out".
     TimedOut,
 }
@@ -270,6 +275,9 @@ async fn forward(sidecar: &Sidecar, request: Request) -> Response {
 async fn forward_unless_sick(sidecar: &Sidecar, kind: Requests, request: Request) -> Response {
     let mut sickness = sidecar.sickness.subscribe();
     let _ = sickness.wait_for(|sickness| !sickness.shows(kind, Symptom::Silence)).await;
+    if request.uri().path() != RANGE || request.headers().contains_key("token") {
+        let _ = sickness.wait_for(|sickness| !sickness.shows(kind, Symptom::LockedDatabase)).await;
+    }
     if sickness.borrow().shows(kind, Symptom::TimedOut) {
         return timed_out().into_http();
     }

@@ -3,7 +3,7 @@
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use crate::common::mesh::{Fate, Mesh, Says, TXN};
+use crate::common::mesh::{Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
@@ -163,6 +163,24 @@ async fn slow_answers_cause_no_login() -> TestResult {
     for _ in 0..3 {
         until("an answer", async || session.election("name").leader().await.is_ok()).await;
     }
+    assert_eq!(logins(&world).await, before);
+    Ok(())
+}
+
+/// As during a defragmentation. The check of the token has ended before the call times out.
+#[tokio::test]
+async fn a_database_that_stalls_causes_no_login() -> TestResult {
+    let world = World::start().await?;
+    common::enable_auth(&world).await?;
+    let member = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let options = secured::options().with_user("root", "root");
+    let session = SessionBuilder::connect_with(&member.endpoint, options).ttl(LONG).patience(LONG).open().await?;
+    let read = async || session.client().get("key", None).await.is_ok();
+    let before = logins(&world).await;
+    member.suffer(Sickness { kinds: vec![Requests::Reads, Requests::Writes], symptom: Symptom::LockedDatabase });
+    assert!(!soon("it times out", read()).await);
+    member.suffer(Sickness::default());
+    until("an answer", read).await;
     assert_eq!(logins(&world).await, before);
     Ok(())
 }

@@ -3,27 +3,28 @@
 //! etcd's default token contains a Raft index, and a member answers only when it has applied that index. The log of a
 //! restored etcd begins anew, so it may never get there.
 //!
-//! 1. A member that serves a linearizable read has applied every index that its cluster has put into a token. So a
-//!    token hangs if such reads, without a token, clearly overtake a cheaper request with it. On a slow etcd they do
-//!    not.
-//! 2. The transport then refuses that token in etcd's place, and the client logs in again.
+//! 1. A token hangs if a request without it clearly overtakes the same request with it. On a slow etcd it does not.
+//!    Another kind of request is no proof: etcd refuses a read without a token also while its database is locked.
+//! 2. A member that lags may still get to the index. So it must also serve a linearizable read: then it has applied
+//!    every index that its cluster has put into a token.
+//! 3. The transport then refuses that token in etcd's place, and the client logs in again.
 
 use std::future::ready;
 use std::sync::Mutex;
 
 use etcd_client::Txn;
-use futures_util::future::select_ok;
+use futures_util::future::{select_ok, try_join};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{HeaderValue, Response, request::Parts};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Status, body::Body};
 
 use super::disabled::{AUTHENTICATE, TOKEN, stale_token};
 use crate::sync::lock;
 use crate::transport::connection::caller::SPREAD_SAMPLES;
 use crate::transport::connection::limits::LinkLimits;
-use crate::transport::connection::link::{Link, status_of};
+use crate::transport::connection::link::{Link, status_of, unreachable};
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::connection::status_class::StatusClass;
 use crate::transport::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
@@ -60,31 +61,37 @@ impl HangingToken {
 }
 
 async fn hangs(mut link: Link, token: &HeaderValue) -> bool {
-    // The reads limit the wait.
+    // The requests without a token limit the wait.
     link.limits = LinkLimits::default();
     // A proxy may give one request to a member that hangs or is down, and the next to another.
     let samples = if link.health.spread.is_seen() { SPREAD_SAMPLES } else { 1 };
-    let probes: FuturesUnordered<_> = (0..samples).map(|_| is_answered(&link, token)).collect();
+    let probes: FuturesUnordered<_> = (0..samples).map(|_| probe(&link, Some(token))).collect();
     tokio::select! {
         biased;
-        _ = probes.any(ready) => false,
-        read = read_twice(&link, samples) => read.is_ok(),
+        _ = probes.any(|answer| ready(answer.is_ok())) => false,
+        overtaken = overtake(&link, samples) => overtaken.is_ok(),
     }
 }
 
-/// Returns whether etcd itself takes or refuses `token`.
-async fn is_answered(link: &Link, token: &HeaderValue) -> bool {
-    let probe = async { link.client_with_token(Some(token.clone()), None).await?.txn(Txn::new()).await };
-    probe.await.err().is_none_or(|error| StatusClass::of(&status_of(error)) == StatusClass::Serves)
+/// Sends an empty transaction, which needs no permission. Succeeds if etcd itself takes or refuses it.
+async fn probe(link: &Link, token: Option<&HeaderValue>) -> Result<(), Status> {
+    let answer = async { link.client_with_token(token.cloned(), None).await?.txn(Txn::new()).await };
+    match answer.await.map_err(status_of) {
+        Err(status) if StatusClass::of(&status) != StatusClass::Serves => Err(status),
+        _ => Ok(()),
+    }
 }
 
-/// The slower the first read is, the later the second one begins.
-async fn read_twice(link: &Link, samples: usize) -> Result<(), Status> {
-    let read = || select_ok((0..samples).map(|_| Box::pin(link.check(&[RequestKind::Read]))));
+/// Has two probes without a token answered. The slower the first one is, the later the second one begins.
+async fn overtake(link: &Link, samples: usize) -> Result<(), Status> {
+    let without_token = async || {
+        let probes = select_ok((0..samples).map(|_| Box::pin(probe(link, None))));
+        timeout(CALL_TIMEOUT, probes).await.map_err(unreachable)?.map(drop)
+    };
     sleep(SILENCE_THRESHOLD).await;
     let asked = Instant::now();
-    read().await?;
+    let read = select_ok((0..samples).map(|_| Box::pin(link.check(&[RequestKind::Read]))));
+    try_join(read, without_token()).await?;
     sleep(2 * asked.elapsed() + SILENCE_THRESHOLD).await;
-    read().await?;
-    Ok(())
+    without_token().await
 }
