@@ -19,7 +19,7 @@ pub(crate) use self::status::{
     unsent, verdict,
 };
 pub(crate) use self::text::{
-    NO_FULL_ETCD, NO_MEMBER, NO_PORT, after_service, explain, explain_tls_options, system_words,
+    NO_FULL_ETCD, NO_MEMBER, NO_PORT, after_service, explain, explain_tls_options, said, system_words,
 };
 use crate::printable::printable;
 

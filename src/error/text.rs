@@ -29,6 +29,10 @@ const HINTS: &[(&str, &str)] = &[
     ("mapped from HTTP status code 50", NO_MEMBER),
     ("mapped from HTTP status", "the server speaks HTTP, but no gRPC; an etcd was expected there: try another port"),
     (
+        "status Unimplemented without a message",
+        "the server may be a proxy that has no route; an etcd was expected there: check the address and the routes",
+    ),
+    (
         "UnknownIssuer",
         "the server's certificate is of an authority that is not trusted: name its CA certificate, in PEM without a \
          byte order mark",
@@ -144,8 +148,10 @@ impl fmt::Debug for AfterService {
     }
 }
 
-pub(super) fn said(status: &Status) -> String {
-    cause(status.source()).unwrap_or_else(|| status.message().to_owned())
+/// Returns the words of a status: its innermost cause, its message, or at least its code.
+pub(crate) fn said(status: &Status) -> String {
+    let words = cause(status.source()).unwrap_or_else(|| status.message().to_owned());
+    if words.trim().is_empty() { format!("status {:?} without a message", status.code()) } else { words }
 }
 
 /// Says what is wrong with the certificates or the key in the connect options.

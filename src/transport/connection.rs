@@ -10,5 +10,6 @@ pub(super) mod pings;
 pub(crate) mod pipes;
 mod refusal;
 pub(super) mod request_kind;
+pub(super) mod route_facts;
 pub(super) mod socket;
 pub(super) mod status_class;

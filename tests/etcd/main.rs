@@ -15,6 +15,7 @@ mod members;
 mod mesh;
 mod opening;
 mod proxies;
+mod routes;
 mod secure;
 mod settings;
 mod testing;

@@ -3,10 +3,11 @@
 //! etcd-client calls its channel in the task of the caller. So this also works on a client that the user has got from
 //! `connect_client`, and has given to a session.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use tokio::task::futures::TaskLocalFuture;
+
+use super::route_facts::RouteFacts;
 
 /// How many requests reach every member behind a proxy that spreads them: twice round three members.
 pub(crate) const SPREAD_SAMPLES: usize = 6;
@@ -19,12 +20,8 @@ tokio::task_local! {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Caller {
     /// Set when a request reaches the transport.
-    spread: Arc<OnceLock<Spread>>,
+    facts: Arc<OnceLock<Arc<RouteFacts>>>,
 }
-
-/// Whether a proxy may give each request of one connection to another member.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Spread(Arc<AtomicBool>);
 
 impl Caller {
     /// Lets the transport end `request` early if it is probably lost.
@@ -35,17 +32,7 @@ impl Caller {
     /// Returns whether a copy of a request may reach another member. Otherwise it only adds to the load of the same
     /// one.
     pub(crate) fn can_hedge(&self) -> bool {
-        self.spread.get().is_none_or(Spread::is_seen)
-    }
-}
-
-impl Spread {
-    pub(crate) fn note(&self) {
-        self.0.store(true, Relaxed);
-    }
-
-    pub(crate) fn is_seen(&self) -> bool {
-        self.0.load(Relaxed)
+        self.facts.get().is_none_or(|facts| facts.is_spread())
     }
 }
 
@@ -56,9 +43,9 @@ pub(crate) enum Origin {
     User,
 }
 
-/// Returns whose request the present task makes, and lets a [`Caller`] follow `spread`.
-pub(crate) fn identify(spread: &Spread) -> Origin {
+/// Returns whose request the present task makes, and lets a [`Caller`] follow `facts`.
+pub(crate) fn identify(facts: &Arc<RouteFacts>) -> Origin {
     let Ok(caller) = CALLER.try_with(Caller::clone) else { return Origin::User };
-    caller.spread.get_or_init(|| spread.clone());
+    caller.facts.get_or_init(|| facts.clone());
     Origin::Crate
 }

@@ -11,9 +11,9 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, body::Body};
 use tower::{BoxError, ServiceExt as _, service_fn, util::BoxCloneSyncService};
 
-use super::caller::Spread;
 use super::limits::LinkLimits;
 use super::refusal;
+use super::route_facts::RouteFacts;
 use super::socket::{self, BatchedSocket};
 use super::status_class::{StatusClass, translate};
 use crate::error::NO_PORT;
@@ -42,9 +42,9 @@ impl Link {
         at: SocketAddr,
         endpoint: &Endpoint,
         limits: LinkLimits,
-        spread: &Spread,
+        facts: &Arc<RouteFacts>,
     ) -> Result<Self, Status> {
-        let health = Arc::new(LinkHealth::new(spread.clone()));
+        let health = Arc::new(LinkHealth::new(facts.clone()));
         let keepalive = endpoint.get_tcp_keepalive();
         let connecting = health.clone();
         let mut is_first = true;
@@ -80,9 +80,9 @@ impl Link {
             if is_login { self.health.open_logins.track_future(call).await? } else { self.limits.apply(call).await? };
         // etcd does not send this header. nginx and Envoy do.
         if response.headers().contains_key(SERVER) {
-            self.health.spread.note();
+            self.health.facts.note_spread();
         }
-        Ok(translate(response))
+        Ok(translate(response, &self.health.facts))
     }
 
     /// Returns a client that uses only this link. Logs in if the options have a user.

@@ -6,7 +6,8 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{Response, StatusCode};
 use tonic::{Code, Status, body::Body};
 
-use crate::error::{NO_MEMBER, shows_wrong_setting};
+use super::route_facts::RouteFacts;
+use crate::error::{NO_MEMBER, said, shows_wrong_setting};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StatusClass {
@@ -50,14 +51,21 @@ fn is_of_etcd(status: &Status) -> bool {
 }
 
 /// Puts what a proxy or a web server answers into a status that says so, and that etcd-client takes for nothing else.
-pub(crate) fn translate(response: Response<Body>) -> Response<Body> {
-    let status = match Status::from_header_map(response.headers()) {
-        Some(status) if is_of_etcd(&status) => return response,
-        Some(status) if status.code() == Code::Unavailable => no_member(status.message()),
+pub(crate) fn translate(response: Response<Body>, facts: &RouteFacts) -> Response<Body> {
+    let status = Status::from_header_map(response.headers());
+    if status.as_ref().map_or_else(|| is_grpc(&response), is_of_etcd) {
+        facts.note_answer_of_etcd();
+        return response;
+    }
+    // Envoy's form of 404. etcd names the method that it lacks.
+    let is_bare = |status: &Status| status.code() == Code::Unimplemented && status.message().is_empty();
+    let lacks_route = response.status() == StatusCode::NOT_FOUND || status.as_ref().is_some_and(is_bare);
+    let status = match status {
+        _ if lacks_route && facts.has_etcd_answered() => no_member("it has no route"),
+        Some(status) if status.code() == Code::Unavailable => no_member(&said(&status)),
         // etcd-client would log in and repeat the request, which the proxy may have passed on.
         Some(status) if status.code() == Code::Unauthenticated => Status::permission_denied(status.message()),
         Some(_) => return response,
-        None if is_grpc(&response) => return response,
         // With TLS, a member that shuts down ends its open requests like this. It may have applied them.
         None if is_empty(&response) => Status::unavailable("an empty answer, as from a member that shuts down"),
         None => of_page(response.status()),
@@ -98,7 +106,8 @@ mod tests {
     #[test]
     fn a_page_without_a_type_is_no_empty_answer() {
         for (bytes, code) in [(0, Code::Unavailable), (2, Code::Unimplemented)] {
-            let response = translate(Response::builder().header(CONTENT_LENGTH, bytes).body(Body::empty()).unwrap());
+            let response = Response::builder().header(CONTENT_LENGTH, bytes).body(Body::empty()).unwrap();
+            let response = translate(response, &RouteFacts::default());
             assert_eq!(Status::from_header_map(response.headers()).unwrap().code(), code);
         }
     }

@@ -9,8 +9,8 @@ use super::endpoint_list::EndpointList;
 use super::members::KnownMembers;
 use super::names::{Lookup, Names};
 use super::settings::{Options, Settings};
-use crate::transport::connection::caller::Spread;
 use crate::transport::connection::link::Link;
+use crate::transport::connection::route_facts::RouteFacts;
 use crate::transport::login::disabled::Login;
 
 /// All that a search needs to know.
@@ -20,7 +20,7 @@ pub(crate) struct Route {
     pub(crate) members: KnownMembers,
     pub(crate) login: Login,
     pub(crate) names: Names,
-    pub(crate) spread: Spread,
+    pub(crate) facts: Arc<RouteFacts>,
 }
 
 impl Route {
@@ -32,7 +32,7 @@ impl Route {
             members: KnownMembers::default(),
             login: Login::default(),
             names: Names::new(lookup),
-            spread: Spread::default(),
+            facts: Arc::default(),
         }
     }
 

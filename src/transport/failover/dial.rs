@@ -62,7 +62,7 @@ impl<'a> Dials<'a> {
 
     /// Returns a link whose member serves: a new one, or the one in use if that is no worse.
     pub(crate) async fn run(&self, dial: &Dial, options: &ConnectOptions) -> Result<Link, Status> {
-        let link = Link::connect(dial.at, &dial.endpoint, LinkLimits::of(options), &self.route.spread).await?;
+        let link = Link::connect(dial.at, &dial.endpoint, LinkLimits::of(options), &self.route.facts).await?;
         // So the link learns how slow its member is.
         link.health.on_request(RequestKind::Read);
         self.check(&link, &[RequestKind::Read]).await?;

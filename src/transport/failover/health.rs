@@ -1,7 +1,7 @@
 //! Whether the member behind a connection still serves. [`Unanswered`] has the rule; this applies it as time passes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use etcd_client::proto::PbResponseHeader;
 use tokio::sync::{Notify, watch};
@@ -13,8 +13,8 @@ use tonic::Status;
 use super::unanswered::Unanswered;
 use crate::error::explain;
 use crate::sync::lock;
-use crate::transport::connection::caller::Spread;
 use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::connection::route_facts::RouteFacts;
 use crate::transport::connection::status_class::StatusClass;
 use crate::transport::times::{HEAD_START, SILENCE_THRESHOLD};
 use crate::transport::warnings;
@@ -36,22 +36,22 @@ pub(crate) struct LinkHealth {
     prompt_write: watch::Sender<Option<Instant>>,
     /// The id of the member in the last reply, or 0.
     member: AtomicU64,
-    pub(crate) spread: Spread,
+    pub(crate) facts: Arc<RouteFacts>,
     /// Each request has a token until the end of its response. Health checks have none.
     pub(crate) open_requests: TaskTracker,
     pub(crate) open_logins: TaskTracker,
 }
 
 impl LinkHealth {
-    pub(crate) fn new(spread: Spread) -> Self {
-        Self { spread, ..Self::default() }
+    pub(crate) fn new(facts: Arc<RouteFacts>) -> Self {
+        Self { facts, ..Self::default() }
     }
 
     /// Notes who has answered.
     pub(crate) fn read_header(&self, header: &PbResponseHeader) {
         let last = self.member.swap(header.member_id, Relaxed);
         if last != 0 && header.member_id != 0 && last != header.member_id {
-            self.spread.note();
+            self.facts.note_spread();
         }
     }
 

@@ -76,7 +76,7 @@ impl LoginAttempt {
         probes.next().await;
         let all_answer = timeout(2 * asked.elapsed() + SILENCE_THRESHOLD, probes.count()).await.is_ok();
         sleep_until(asked + SILENCE_THRESHOLD).await;
-        link.health.spread.is_seen() && (self == Self::First || !all_answer)
+        link.health.facts.is_spread() && (self == Self::First || !all_answer)
     }
 }
 

@@ -64,7 +64,7 @@ async fn hangs(mut link: Link, token: &HeaderValue) -> bool {
     // The requests without a token limit the wait.
     link.limits = LinkLimits::default();
     // A proxy may give one request to a member that hangs or is down, and the next to another.
-    let samples = if link.health.spread.is_seen() { SPREAD_SAMPLES } else { 1 };
+    let samples = if link.health.facts.is_spread() { SPREAD_SAMPLES } else { 1 };
     let probes: FuturesUnordered<_> = (0..samples).map(|_| probe(&link, Some(token))).collect();
     tokio::select! {
         biased;

@@ -1,0 +1,29 @@
+//! What the answers on all connections to one cluster have shown of the way there. Nothing is forgotten.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+#[derive(Debug, Default)]
+pub(crate) struct RouteFacts {
+    is_spread: AtomicBool,
+    has_etcd_answered: AtomicBool,
+}
+
+impl RouteFacts {
+    pub(crate) fn note_spread(&self) {
+        self.is_spread.store(true, Relaxed);
+    }
+
+    /// Returns whether a proxy may give each request of one connection to another member.
+    pub(crate) fn is_spread(&self) -> bool {
+        self.is_spread.load(Relaxed)
+    }
+
+    pub(crate) fn note_answer_of_etcd(&self) {
+        self.has_etcd_answered.store(true, Relaxed);
+    }
+
+    /// Only this tells a proxy that has lost its route from a wrong address.
+    pub(crate) fn has_etcd_answered(&self) -> bool {
+        self.has_etcd_answered.load(Relaxed)
+    }
+}
