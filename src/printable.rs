@@ -23,6 +23,23 @@ pub(crate) fn printable(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
+/// Lists endpoints for people, with `***` in the place of a user and a password.
+///
+/// A password may contain any character. A comma in it has split its endpoint, so all is hidden from a scheme to the
+/// last `@` before the next scheme.
+pub(crate) fn masked(endpoints: &[String]) -> String {
+    fn scheme(endpoint: &str) -> Option<&str> {
+        let (name, _) = endpoint.split_once("://")?;
+        name.chars().all(char::is_alphabetic).then(|| &endpoint[..name.len() + "://".len()])
+    }
+    let mask = |run: String| match run.rsplit_once('@') {
+        Some((user, host)) => format!("{}***@{host}", scheme(user).unwrap_or_default()),
+        None => run,
+    };
+    let runs = endpoints.chunk_by(|_, next| scheme(next).is_none());
+    runs.map(|run| mask(run.join(", "))).collect::<Vec<_>>().join(", ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,6 +22,9 @@ mod failure;
 #[allow(dead_code, reason = "parsed, and not done")]
 #[path = "../src/bin/tenure/options.rs"]
 mod options;
+#[allow(dead_code, reason = "parsed, and not done")]
+#[path = "../src/printable.rs"]
+mod printable;
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 

@@ -35,9 +35,9 @@ fn options() -> io::Result<ConnectOptions> {
         options = options.with_user(user, password);
     }
     if let Some(authority) = authority {
-        let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read(authority)?));
+        let mut tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read("ETCDCTL_CACERT", authority)?));
         if let (Some(certificate), Some(key)) = (certificate, key) {
-            tls = tls.identity(Identity::from_pem(read(certificate)?, read(key)?));
+            tls = tls.identity(Identity::from_pem(read("ETCDCTL_CERT", certificate)?, read("ETCDCTL_KEY", key)?));
         }
         options = options.with_tls(tls);
     } else if certificate.is_some() || key.is_some() {
@@ -50,6 +50,7 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn read(file: String) -> io::Result<Vec<u8>> {
-    fs::read(&file).map_err(|error| io::Error::new(error.kind(), format!("{file}: {error}")))
+/// The error names the variable and not its value, which may be the key itself by mistake.
+fn read(variable: &str, file: String) -> io::Result<Vec<u8>> {
+    fs::read(file).map_err(|error| io::Error::new(error.kind(), format!("{variable} must name a file: {error}")))
 }

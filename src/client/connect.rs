@@ -15,6 +15,7 @@ use super::patience::Patience;
 use super::requests::{Connected, SLOW_LOGIN_THRESHOLD};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, verdict};
+use crate::printable::masked;
 use crate::transport::discovery::address;
 use crate::transport::warnings::Opening;
 use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Options, Transport, has_openssl, invalid};
@@ -128,13 +129,14 @@ impl Target {
     /// Connects. `option` is the name of the endpoints in errors.
     pub(crate) async fn connect(self, option: &'static str, patience: Patience, purpose: Purpose) -> Result<Connected> {
         address::check(&self.endpoints).map_err(|reason| Error::InvalidOption { option, reason })?;
-        let names = self.endpoints.join(", ").into();
+        let names = masked(&self.endpoints).into();
         let transport = Transport::new(self.endpoints.clone(), self.options);
         if !has_openssl() {
             return log_in(transport, names, option, patience, purpose).await;
         }
         let options = purpose.adapt(first_options::read(&transport, option, &names, patience).await?);
-        let client = Client::connect(self.endpoints, Some(options)).await;
+        let endpoints: Vec<_> = self.endpoints.iter().map(|endpoint| address::without_user(endpoint)).collect();
+        let client = Client::connect(endpoints, Some(options)).await;
         let client = client.map_err(|error| Error::from(error).at(&names))?;
         Ok(Connected { client, endpoints: names, transport: None })
     }

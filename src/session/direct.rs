@@ -20,6 +20,7 @@ use tokio::net::lookup_host;
 use self::handover::{DirectHandover, can_reach};
 use crate::client::requests::Requests;
 use crate::error::{Error, Result};
+use crate::transport::discovery::address::without_user;
 
 /// Where a session exchanges datagrams with others, for [`SessionBuilder::direct`](crate::SessionBuilder::direct).
 ///
@@ -110,6 +111,7 @@ async fn local_address(requests: &Requests, v4: bool) -> Option<IpAddr> {
         endpoints = members.members().iter().flat_map(|member| member.client_urls().to_vec()).collect();
     }
     for endpoint in endpoints {
+        let endpoint = without_user(&endpoint);
         let host = endpoint.split_once("://").map_or(&*endpoint, |(_, host)| host);
         let host = host.split('/').next().unwrap_or(host);
         let Ok(addresses) = lookup_host(host).await else { continue };

@@ -16,6 +16,7 @@ mod mesh;
 mod opening;
 mod proxies;
 mod routes;
+mod secrets;
 mod secure;
 mod settings;
 mod testing;

@@ -12,7 +12,7 @@ use tenure::etcd_client::{Identity, TlsOptions};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
-fn tenure(endpoints: &str, args: &[&str]) -> Command {
+pub(super) fn tenure(endpoints: &str, args: &[&str]) -> Command {
     let mut command = tools::command(TENURE);
     command.env_clear().env("ETCDCTL_ENDPOINTS", endpoints).args(args);
     command.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
@@ -20,7 +20,7 @@ fn tenure(endpoints: &str, args: &[&str]) -> Command {
 }
 
 /// The exit code and the standard error.
-async fn outcome(command: &mut Command) -> TestResult<(Option<i32>, String)> {
+pub(super) async fn outcome(command: &mut Command) -> TestResult<(Option<i32>, String)> {
     let output = soon("it ends", command.output()).await?;
     Ok((output.status.code(), String::from_utf8(output.stderr)?))
 }

@@ -50,7 +50,7 @@ pub(crate) struct Arguments {
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Common {
     /// Addresses of etcd: HOST:PORT, http://HOST:PORT or https://HOST:PORT, separated by commas.
-    #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379", global = true)]
+    #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379", hide_env_values = true, global = true)]
     pub(crate) endpoints: Vec<String>,
     /// The user of etcd: NAME or NAME:PASSWORD.
     #[arg(long, env = "ETCDCTL_USER", value_name = "NAME[:PASSWORD]", hide_env_values = true, global = true)]
@@ -59,16 +59,16 @@ pub(crate) struct Common {
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, global = true)]
     pub(crate) password: Option<String>,
     /// Read the user's password from the first line of this file. Without any password, `tenure` asks for it.
-    #[arg(long, env = "TENURE_PASSWORD_FILE", value_name = "FILE", global = true)]
+    #[arg(long, env = "TENURE_PASSWORD_FILE", value_name = "FILE", hide_env_values = true, global = true)]
     pub(crate) password_file: Option<PathBuf>,
     /// Trust servers whose certificate this authority (PEM) signed. Default: the system's authorities.
-    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE", global = true)]
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE", hide_env_values = true, global = true)]
     pub(crate) cacert: Option<PathBuf>,
     /// The client certificate (PEM). The files are read again for every connection.
-    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", global = true)]
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", hide_env_values = true, global = true)]
     pub(crate) cert: Option<PathBuf>,
     /// The private key of the client certificate (PEM).
-    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", global = true)]
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", hide_env_values = true, global = true)]
     pub(crate) key: Option<PathBuf>,
     /// The timeout for connecting. `lock`, `elect`, `once` and `join` wait this long for an etcd that is unavailable.
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION", default_value = "2s", value_parser = duration, global = true)]

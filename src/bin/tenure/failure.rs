@@ -8,6 +8,8 @@ use std::process::ExitStatus;
 use rustix::process::Signal;
 use tenure::{Error, etcd_client};
 
+use crate::printable::masked;
+
 pub(crate) const OTHER: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
 pub(crate) const UNREACHABLE: u8 = 69;
@@ -85,7 +87,7 @@ impl Failure {
         }
         let said = error.to_string();
         let said = said.strip_prefix("etcd: ").unwrap_or(&said);
-        Self::new(code_of(&error), format_args!("etcd at {}: {said}", endpoints.join(", ")))
+        Self::new(code_of(&error), format_args!("etcd at {}: {said}", masked(endpoints)))
     }
 }
 

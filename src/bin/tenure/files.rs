@@ -14,6 +14,11 @@ use tenure::etcd_client::{Certificate, Identity};
 
 use crate::failure::{Failure, USAGE};
 
+pub(crate) const NO_NAME: &str = "expected the name of a file, found what looks like its content";
+
+/// The shortest key has so many letters in base64, and so has a line of PEM.
+const MIN_BASE64_LETTERS: usize = 64;
+
 /// Reads the certificates of the trusted authorities.
 pub(crate) fn authorities(path: &Path) -> Result<Certificate, Failure> {
     let file = File::read("--cacert", path)?;
@@ -55,6 +60,19 @@ pub(crate) fn password(path: &Path) -> Result<String, Failure> {
     }
 }
 
+/// Returns whether `text` contains PEM or base64.
+pub(crate) fn is_content(text: &str) -> bool {
+    let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"+/".contains(letter));
+    text.contains("-----BEGIN") || words.any(is_base64)
+}
+
+/// A path can consist of the same letters. But in base64, 26 of 64 letters are capitals, and only one is a slash.
+fn is_base64(word: &str) -> bool {
+    let capitals = word.bytes().filter(u8::is_ascii_uppercase).count();
+    let is_like_path = word.starts_with('/') || word.matches('/').count() >= word.len() / 8;
+    word.len() >= MIN_BASE64_LETTERS && capitals > word.len() / 5 && !is_like_path
+}
+
 struct File {
     /// The flag and the path.
     name: String,
@@ -65,7 +83,11 @@ struct File {
 impl File {
     fn read(flag: &str, path: &Path) -> Result<Self, Failure> {
         let file = Self { name: format!("{flag} {}", path.display()), bytes: Vec::new() };
-        let bytes = read_again(path).map_err(|error| file.wrong(error))?;
+        let bytes = match read_again(path) {
+            Ok(bytes) => bytes,
+            Err(_) if is_content(&file.name) => return Err(Failure::new(USAGE, format_args!("{flag}: {NO_NAME}"))),
+            Err(error) => return Err(file.wrong(error)),
+        };
         match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes) {
             [] => Err(file.wrong("the file is empty")),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] => {

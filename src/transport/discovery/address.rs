@@ -2,6 +2,11 @@
 
 use http::Uri;
 
+use crate::printable::masked;
+
+const IGNORED_USER: &str =
+    "the user and the password in an endpoint are ignored: give them to `ConnectOptions::with_user`";
+
 /// Splits a list at its commas, and writes each endpoint as etcd-client expects it.
 pub(crate) fn split(list: &str) -> impl Iterator<Item = String> {
     // Docker and others keep the quotes and the byte order mark of an env file.
@@ -20,23 +25,39 @@ pub(crate) fn check(endpoints: &[String]) -> Result<(), String> {
     if endpoints.is_empty() {
         return Err("the list is empty".to_owned());
     }
+    let has_user = endpoints.iter().any(|endpoint| endpoint.contains('@'));
     let has_good = endpoints.iter().any(|endpoint| flaw(endpoint).is_none());
     for (endpoint, flaw) in endpoints.iter().filter_map(|endpoint| Some((endpoint, flaw(endpoint)?))) {
         // As etcd-client reads it.
         let scheme = if matches!(split_scheme(endpoint).0, "http://" | "https://") { "" } else { "http://" };
-        if !has_good || format!("{scheme}{endpoint}").parse::<Uri>().is_err() {
-            return Err(format!("{endpoint:?}: {flaw}"));
+        let is_fatal = !has_good || format!("{scheme}{endpoint}").parse::<Uri>().is_err();
+        // The endpoint may be the first part of a password with a comma, and the flaw may be in the hidden part.
+        let named = if has_user { masked(endpoints) } else { endpoint.clone() };
+        let advice = if has_user { "; leave out the user and the password" } else { "" };
+        if is_fatal {
+            return Err(format!("{named:?}: {flaw}{advice}"));
         }
-        tracing::warn!(target: crate::transport::warnings::TARGET, "the endpoint {endpoint:?} cannot work: {flaw}");
+        tracing::warn!(target: crate::transport::warnings::TARGET, "the endpoint {named:?} cannot work: {flaw}{advice}");
+    }
+    if has_user {
+        tracing::warn!(target: "tenure::reach::settings", endpoints = masked(endpoints), "{IGNORED_USER}");
     }
     Ok(())
 }
 
+/// Returns the endpoint without a user and a password. They would be sent with each request, which etcd refuses with TLS.
+pub(crate) fn without_user(endpoint: &str) -> String {
+    let (scheme, rest) = split_scheme(endpoint);
+    match authority(rest).rfind('@') {
+        Some(at) => format!("{scheme}{}", &rest[at + 1..]),
+        None => endpoint.to_owned(),
+    }
+}
+
 fn flaw(endpoint: &str) -> Option<&'static str> {
     let (scheme, rest) = split_scheme(endpoint);
-    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     // What follows a user, or the brackets of an IPv6 address.
-    let end = authority.rsplit(['@', ']']).next().unwrap_or_default();
+    let end = authority(rest).rsplit(['@', ']']).next().unwrap_or_default();
     Some(if endpoint.contains(char::is_whitespace) || endpoint.contains(';') {
         "separate endpoints by commas"
     } else if !matches!(scheme, "" | "http://" | "https://") {
@@ -53,6 +74,11 @@ fn flaw(endpoint: &str) -> Option<&'static str> {
 /// The scheme with its `://`, which may be missing, and the rest.
 fn split_scheme(endpoint: &str) -> (&str, &str) {
     endpoint.split_at(endpoint.find("://").map_or(0, |at| at + "://".len()))
+}
+
+/// What follows the scheme, up to a path.
+fn authority(rest: &str) -> &str {
+    rest.split(['/', '?', '#']).next().unwrap_or_default()
 }
 
 fn is_port(text: &str) -> bool {

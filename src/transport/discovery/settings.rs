@@ -14,9 +14,10 @@ use tonic::body::Body;
 use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
 
+use super::address::without_user;
 use super::last_good::{Earlier, LastGood, Outcome};
 use crate::error::{self, explain, explain_tls_options};
-use crate::printable::printable;
+use crate::printable::{masked, printable};
 #[cfg(feature = "_simulation")]
 use crate::transport::connection::pipes::spawn_blocking;
 use crate::transport::warnings::LoggedCauses;
@@ -89,7 +90,7 @@ impl Settings {
                 self.failures.once(&error, || {
                     tracing::warn!(
                         target: "tenure::reach::settings",
-                        error = %invalid("endpoints", &self.endpoints.join(", "), &error),
+                        error = %invalid("endpoints", &masked(&self.endpoints), &error),
                         "the connect options cannot be read or are not valid: the last valid ones are used"
                     );
                 });
@@ -126,7 +127,8 @@ pub(crate) fn build_each(endpoints: &[String], options: &ConnectOptions) -> Vec<
 
 /// Returns the endpoints with the options applied.
 fn build(endpoints: &[String], options: &ConnectOptions) -> Result<Vec<Endpoint>, Error> {
-    let built = ask_client(endpoints, options)?;
+    let endpoints: Vec<_> = endpoints.iter().map(|endpoint| without_user(endpoint)).collect();
+    let built = ask_client(&endpoints, options)?;
     // etcd-client refuses `http://` if the options have TLS. It has no other way to tell.
     #[cfg(any(feature = "tls", feature = "tls-aws-lc"))]
     if ask_client(&["http://localhost".to_owned()], options).is_ok() {

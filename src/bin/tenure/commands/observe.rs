@@ -9,6 +9,7 @@ use crate::args::Common;
 use crate::connect;
 use crate::failure::{Exit, Failure, OTHER};
 use crate::output::{Output, base64_unless_text, with_field};
+use crate::printable::masked;
 use crate::process::signals::{ENDING, Signals};
 
 pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Result<Exit, Failure> {
@@ -18,7 +19,7 @@ pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Resu
         let viewer = Viewer::new(connect::client(common).await?).namespace(&common.namespace);
         // An observer waits for an etcd that is away. One that was never there is an error.
         let there = viewer.leader(name).await;
-        there.map_err(|error| Failure::of(&common.endpoints.join(", "), &error))?;
+        there.map_err(|error| Failure::of(&masked(&common.endpoints), &error))?;
         let mut seen = viewer.observe(name).await.map_err(failed)?;
         while let Some(seen) = seen.next().await {
             match seen.map_err(failed)? {

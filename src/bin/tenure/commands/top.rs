@@ -27,6 +27,7 @@ use crate::cluster::live::Live;
 use crate::cluster::live::model::Name;
 use crate::failure::{Exit, Failure, USAGE};
 use crate::output::Output;
+use crate::printable::masked;
 use crate::process::signals::{ENDING, Signals};
 
 /// The shortest time between two drawings, and between two questions for a lease.
@@ -68,7 +69,7 @@ async fn watch(common: &Common, top: Top, output: Output) -> Result<Exit, Failur
 
 async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit, Failure> {
     let title = format!("tenure top {prefix}").trim_end().to_owned();
-    let title = format!("{title} @ {}", live.reader.endpoints.join(","));
+    let title = format!("{title} @ {}", masked(&live.reader.endpoints));
     let colour = env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let screen = Screen { title, colour };
     let mut view = View::default();

@@ -10,6 +10,7 @@ use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 use crate::options::Scope;
+use crate::printable::masked;
 
 /// If the watch is silent for so long, it may wait for revisions that etcd has had before its history was rewound: a
 /// proxy keeps a watch open over that.
@@ -104,7 +105,7 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
 /// Returns why the watch has to begin again, unless etcd shows that it has reached the revision `known`.
 async fn check_history(reader: &Reader, prefix: &str, known: i64) -> Result<(), String> {
     let Ok(answer) = timeout(SILENT_WATCH_THRESHOLD, reader.revision(prefix)).await else {
-        return Err(format!("etcd at {}: no answer", reader.endpoints.join(", ")));
+        return Err(format!("etcd at {}: no answer", masked(&reader.endpoints)));
     };
     let reached = answer.map_err(|failure| failure.message)?;
     if reached < known { Err("the history was rewound".to_owned()) } else { Ok(()) }
