@@ -86,6 +86,9 @@ impl Session {
     /// one transaction. If one of them is taken, it takes those before that one, and waits. If other keys lie further
     /// down below one of the names, it takes them all one by one.
     ///
+    /// Use it for up to a thousand names. Its time grows with the square of their number: 10,000 names take about 40
+    /// times as long as 1,000.
+    ///
     /// # Errors
     ///
     /// Those of [`Mutex::lock`], and [`Error::InvalidOption`] if there are no names. Locks that were already acquired
