@@ -4,7 +4,7 @@
 //!    past a slot which was not begun reports that slot. So one replica does.
 //! 2. Any change may be lost, or be applied twice, and older replicas make none.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,9 @@ use crate::token::FencingToken;
 
 /// How many bytes of a slot's name or of an error are kept.
 const MAX_TEXT: usize = 500;
+
+/// A slot that was given up may be so far in the future, because clocks differ. A later one is of a wrong clock.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// What became of a [job](crate::Once). [`Viewer::job`](crate::Viewer::job) returns it.
 ///
@@ -74,7 +77,7 @@ impl JobStatus {
     }
 
     /// Returns the newest slot of a schedule that was missed, or that had no tries left. It stays when later slots
-    /// succeed.
+    /// succeed. A try that begins more than a minute before that slot forgets it: some replica's clock was wrong.
     #[must_use]
     pub fn given_up(&self) -> Option<SystemTime> {
         self.given_up.map(Into::into)
@@ -146,6 +149,7 @@ impl JobStatus {
     /// A try begins under the job's lock. `window` is that of its slot, in a schedule.
     pub(super) fn begin(&mut self, new: &JobTry, window: Option<Window>) -> Vec<Lapse> {
         let now = new.started;
+        self.given_up = self.given_up.filter(|given_up| *given_up <= now.plus(CLOCK_TOLERANCE));
         let mut lapses = Vec::new();
         if let Some(window) = window {
             lapses.extend(self.give_up_last_try(window));

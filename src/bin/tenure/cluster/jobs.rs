@@ -102,8 +102,12 @@ impl Jobs {
             error: last.error().map(str::to_owned),
         });
 
-        // A slot that has not run matters more than the outcome of the last try.
+        // A success long after the last try is of a wrong clock, and makes up for no slot that was lost since.
+        let latest = status.last_try().map(|last| last.ended().unwrap_or(last.started()) + OVERDUE_SLOT_THRESHOLD);
         let newest_done = status.done().and_then(|slot| humantime::parse_rfc3339(slot).ok()).or(status.succeeded());
+        let newest_done = newest_done.map(|done| latest.map_or(done, |latest| done.min(latest)));
+
+        // A slot that has not run matters more than the outcome of the last try.
         let state = if status.next().zip(self.now).is_some_and(|(next, now)| next + OVERDUE_SLOT_THRESHOLD < now) {
             JobState::Overdue
         } else if status.given_up() > newest_done {
@@ -246,6 +250,23 @@ fn date(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The try of 03:00 hangs, and the slot of 04:00 is missed.
+    #[test]
+    fn a_success_in_the_future_hides_no_slot_that_is_lost_later() {
+        let state = |done: &str, given_up: &str| {
+            let at = "2020-01-01T03:00:00Z";
+            let status = serde_json::json!({
+                "expires": "9000-01-01T00:00:00Z", "done": done, "given_up": given_up,
+                "last_try": { "slot": at, "identity": "", "token": 1, "started": at },
+            });
+            let mut jobs = Jobs::default();
+            jobs.statuses.insert("job".into(), serde_json::from_value(status).unwrap());
+            jobs.get("job", &[], 0).unwrap().state
+        };
+        assert_eq!(state("2021-01-01T00:00:00Z", "2020-01-01T04:00:00Z"), JobState::GivenUp);
+        assert_eq!(state("2021-01-01T00:00:00Z", "2020-01-01T02:00:00Z"), JobState::Running);
+    }
 
     #[test]
     fn generated_names_come_after_a_job_that_recurs() {
