@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
 
-use crate::engine::rule::Rule;
+use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::engine::value::Value;
 use crate::kind::Kind;
 use crate::owner::{identity, is_ours, lease_of};
@@ -148,37 +148,34 @@ impl Waiter {
     }
 }
 
-/// Returns the entries that hold, with their positions.
+/// Returns the entries that hold, with their positions. The rules are those by which the engine grants a hold.
 pub(crate) fn holding<'a>(queue: impl IntoIterator<Item = &'a Waiter>) -> Vec<(usize, &'a Waiter)> {
-    let mut ahead = 0;
-    let mut alone = true;
+    let mut first = None;
+    // Only those who agree with the first entry can share its permits, so its rule weighs all keys.
+    let mut weights = PerLane::<u64>::default();
+    let mut is_full = false;
     let mut holding = Vec::new();
     for (place, waiter) in queue.into_iter().enumerate() {
-        if waiter.kind() == Some(Kind::Member) {
-            // It is in nobody's way.
-            holding.push((place, waiter));
+        // A member of a group waits for nobody.
+        let is_member = matches!(waiter.kind, Some(Kind::Member));
+        if is_full && !is_member {
             continue;
         }
         let rule = rule(waiter);
-        let holds = match rule.kind {
-            Kind::Read => alone,
-            Kind::Semaphore => rule.has_room(ahead),
-            _ => place == 0,
-        };
-        if holds {
+        let first = *first.get_or_insert(rule);
+        let ahead = rule.waits_for().iter().map(|lane| weights[*lane]).sum();
+        let has_room = rule.has_room(ahead) && rule.mismatch(Some(first.stated())).is_none();
+        if has_room || is_member {
             holding.push((place, waiter));
         }
-        // What states no weight fills the queue.
-        ahead += u64::from(if rule.kind == Kind::Semaphore { rule.weight } else { u32::MAX });
-        alone &= rule.kind == Kind::Read;
-        if ahead >= u64::from(u32::MAX) && !alone {
-            break;
-        }
+        weights[Lane::of(waiter.key().as_bytes())] += first.weigh(Some(rule.stated()));
+        // Everybody waits for this lane.
+        is_full = weights.plain >= first.permits.into();
     }
     holding
 }
 
-/// By its lane, as the others in the queue see it, and by what it states.
+/// Returns the rule by which its owner waits.
 fn rule(waiter: &Waiter) -> Rule {
     let tail = waiter.key().rsplit('/').next().unwrap_or_default();
     match (waiter.kind(), waiter.permits(), waiter.capacity()) {
@@ -222,6 +219,18 @@ mod tests {
         // A large request keeps those behind it waiting, and a key that states no weight takes all there is.
         assert_eq!(hold(&[("1-0", Some((2, 3))), ("2-0", Some((2, 3))), ("3-0", Some((1, 3)))]), [0]);
         assert_eq!(hold(&[("1-0", Some((1, 3))), ("2-0", None), ("3-0", Some((1, 3)))]), [0]);
+    }
+
+    /// A reader lists only the keys before `r-`.
+    #[test]
+    fn a_reader_passes_the_keys_of_other_programs_that_sort_after_its_own() {
+        assert_eq!(hold(&[("version", None), ("r-1-0", None), ("zone", None), ("r-2-0", None)]), [0, 1, 3]);
+        assert_eq!(hold(&[("colour", None), ("r-1-0", None)]), [0]);
+    }
+
+    #[test]
+    fn semaphores_of_different_capacities_share_no_permits() {
+        assert_eq!(hold(&[("1-0", Some((1, 2))), ("2-0", Some((1, 5))), ("3-0", Some((1, 2)))]), [0]);
     }
 
     #[test]
