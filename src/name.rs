@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::error::{Error, Result};
+use crate::numbered::numbered;
 use crate::owner::number_of;
 use crate::sync::lock;
 
@@ -71,6 +72,13 @@ impl Name {
     /// Returns whether `key` is directly below the prefix.
     pub(crate) fn is_direct(&self, key: &[u8]) -> bool {
         is_child(&self.prefix, key)
+    }
+
+    /// Returns `N` if `key` is in the queue of the name `NAME/N`.
+    pub(crate) fn number_below(&self, key: &[u8]) -> Option<u32> {
+        let queue = &key[..key.iter().rposition(|byte| *byte == b'/')?];
+        let (whole, number) = numbered(str::from_utf8(queue).ok()?)?;
+        (self.prefix.strip_suffix('/') == Some(whole)).then_some(number)
     }
 
     /// The prefix of the keys that a lease has in a lane.

@@ -254,7 +254,7 @@ impl NumberPool {
 
     /// Returns the first number in `order` that has no key in `pool`.
     fn first_free(&self, name: &Name, pool: &[KeyValue], mut order: Rng) -> Option<u32> {
-        let numbers = pool.iter().filter_map(|kv| number_of(name, kv.key()));
+        let numbers = pool.iter().filter_map(|kv| name.number_below(kv.key()));
         let taken: HashSet<u32> = numbers.filter(|number| *number < self.count).collect();
         if taken.len() == self.count as usize {
             return None;
@@ -290,12 +290,6 @@ fn order_of(identity: &str) -> Rng {
     let replica = identity.strip_suffix(&format!(":{}", std::process::id())).unwrap_or(identity);
     let hash = hmac_sha256::Hash::hash(replica.as_bytes());
     Rng::with_seed(u64::from_le_bytes(*hash.first_chunk().expect("a hash has 32 bytes")))
-}
-
-/// Returns the number in whose queue `key` is.
-fn number_of(name: &Name, key: &[u8]) -> Option<u32> {
-    let path = String::from_utf8_lossy(&key[name.prefix().len()..]);
-    path.rsplit_once('/')?.0.parse().ok()
 }
 
 /// A number of a [`NumberPool`], while you hold it.

@@ -55,17 +55,11 @@ impl View {
             members.iter().enumerate().filter_map(|(place, member)| Some((id_of(member)?, place))).collect();
         let mut queues = vec![Vec::new(); count as usize];
         for kv in &nested {
-            let entry = || {
-                let (partition, entry) = str::from_utf8(kv.key().get(name.prefix().len()..)?).ok()?.split_once('/')?;
-                let queue = partition.parse::<usize>().ok().filter(|_| !entry.contains('/'))?;
-                let number = Value::parse(kv.value()).and_then(|value| value.member);
-                Some((queue, number.and_then(|number| ids.get(&(lease_of(kv), number)).copied())))
-            };
-            if let Some((queue, member)) = entry()
-                && let Some(queue) = queues.get_mut(queue)
-            {
-                queue.push((member, FencingToken(kv.create_revision())));
-            }
+            let partition = name.number_below(kv.key());
+            let Some(queue) = partition.and_then(|partition| queues.get_mut(partition as usize)) else { continue };
+            let number = Value::parse(kv.value()).and_then(|value| value.member);
+            let member = number.and_then(|number| ids.get(&(lease_of(kv), number)).copied());
+            queue.push((member, FencingToken(kv.create_revision())));
         }
         Self { members, ids, count_of_oldest, queues }
     }

@@ -162,3 +162,15 @@ async fn a_call_that_is_refused_or_dropped_leaves_nothing() -> TestResult {
     })
     .await
 }
+
+#[tokio::test]
+async fn a_lock_with_another_spelling_of_a_number_does_not_take_it() -> TestResult {
+    on_both(async |world: &World| {
+        let session = world.session().await?;
+        let _others = [session.mutex("pool/00").lock().await?, session.mutex("pool/+0").lock().await?];
+        assert_eq!(session.numbers("pool", 1).try_with(async |number| number.get()).await?, Some(0));
+        assert_eq!(session.partitions("pool", 1).assignment().await?[0].token(), None);
+        Ok(session.close().await?)
+    })
+    .await
+}

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use crate::numbered::numbered;
+
 /// The kind of a pool in a list.
 pub(crate) const POOL: &str = "pool";
 
@@ -49,11 +51,4 @@ impl Pools {
     pub(crate) fn retain(&mut self, is_in_use: impl Fn(&str) -> bool) {
         self.0.retain(|pool, _| is_in_use(pool));
     }
-}
-
-/// Splits `NAME/N`.
-pub(crate) fn numbered(name: &str) -> Option<(&str, u32)> {
-    let (pool, last) = name.rsplit_once('/')?;
-    let number = last.parse().ok().filter(|number: &u32| number.to_string() == last)?;
-    Some((pool, number))
 }

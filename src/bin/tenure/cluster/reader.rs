@@ -11,13 +11,13 @@ use tenure::{Viewer, Waiter};
 use tonic::{Code, Status};
 
 use super::jobs::Jobs;
-use super::pools::numbered;
 use super::queues::{KeyPrefix, Place, Queue};
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use crate::args::Common;
 use crate::connect;
 use crate::failure::{Failure, UNREACHABLE};
+use crate::numbered::numbered;
 use crate::options::Scope;
 
 /// How many keys a request asks for.

@@ -10,10 +10,11 @@ use tenure::Waiter;
 use tenure::etcd_client::{Event, EventType, KeyValue};
 
 use crate::cluster::jobs::{JOB, JobReport, Jobs};
-use crate::cluster::pools::{POOL, PoolPart, Pools, numbered};
+use crate::cluster::pools::{POOL, PoolPart, Pools};
 use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
+use crate::numbered::numbered;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
 pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(5);
