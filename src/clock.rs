@@ -19,6 +19,9 @@ const CLOCK: ClockId = ClockId::Monotonic;
 /// How often the clock is checked, because timers stop while the machine sleeps.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The last second of the year 9999, as a Unix time. Later dates have no text.
+pub(crate) const LATEST_DATE: Duration = Duration::from_secs(253_402_300_799);
+
 /// An instant of the clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(Duration);

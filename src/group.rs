@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::kind::Kind;
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::Name;
-use crate::owner::lease_of;
+use crate::owner::{lease_of, object};
 use crate::queue::queries::Read;
 use crate::session::Session;
 use crate::session::own_key::OwnKey;
@@ -268,7 +268,7 @@ impl MemberInfo {
     /// `None` for a key that is no member's.
     pub(crate) fn of(kv: &KeyValue) -> Option<Self> {
         let Value { identity, weight, capacity, .. } =
-            Value::parse(kv.value()).filter(|value| value.kind == Kind::Member)?;
+            Value::parse(object(kv.value())?).filter(|value| value.kind == Kind::Member)?;
         Some(Self {
             identity: identity.into(),
             value: Value::rest(kv.value()).into(),

@@ -57,7 +57,13 @@ pub(crate) fn identity(value: &[u8]) -> Option<Box<str>> {
     struct StatedIdentity {
         identity: Box<str>,
     }
-    serde_json::from_slice(value).ok().map(|owner: StatedIdentity| owner.identity)
+    let owner: StatedIdentity = serde_json::from_slice(object(value)?).ok()?;
+    Some(owner.identity)
+}
+
+/// Returns `value` if it can be an object of JSON. serde would also take an array of other data for a struct.
+pub(crate) fn object(value: &[u8]) -> Option<&[u8]> {
+    value.trim_ascii_start().starts_with(b"{").then_some(value)
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-/// The last second of the year 9999, as a Unix time. Later dates have no text.
-const LATEST_DATE: Duration = Duration::from_secs(253_402_300_799);
+use crate::clock::LATEST_DATE;
 
 /// A time from 1970 to 9999.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -4,10 +4,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use etcd_client::KeyValue;
 
+use crate::clock::LATEST_DATE;
 use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::engine::value::Value;
 use crate::kind::Kind;
-use crate::owner::{identity, is_ours, lease_of};
+use crate::owner::{identity, is_ours, lease_of, object};
 use crate::token::FencingToken;
 
 /// One entry of a queue: somebody who holds the lock or waits for it, and what was asked for.
@@ -39,22 +40,24 @@ impl Waiter {
     pub(crate) fn of(kv: &KeyValue, value: &[u8]) -> Self {
         let key = String::from_utf8_lossy(kv.key());
         let tail = key.rsplit('/').next().unwrap_or_default();
-        let stated = Value::parse(value);
+        let stated = object(value).and_then(Value::parse);
         let is_member = stated.as_ref().is_some_and(|stated| stated.kind == Kind::Member);
         let lease = lease_of(kv);
         let election = is_ours(tail, lease).then_some(Kind::Election);
+        let since = stated.as_ref().and_then(|value| value.since).map(Duration::from_secs);
         Self {
             identity: stated
                 .as_ref()
                 .map(|value| (&*value.identity).into())
-                .or_else(|| identity(value))
+                // The value of a key without a lease may be other data, such as a password.
+                .or_else(|| identity(value).filter(|_| lease != 0))
                 .unwrap_or_else(|| tail.into()),
             token: FencingToken(kv.create_revision()),
             lease,
             kind: stated.as_ref().map(|value| value.kind).or(election),
             permits: stated.as_ref().and_then(|value| value.weight),
             capacity: stated.as_ref().and_then(|value| value.capacity),
-            since: stated.as_ref().and_then(|value| UNIX_EPOCH.checked_add(Duration::from_secs(value.since?))),
+            since: since.filter(|since| *since <= LATEST_DATE).and_then(|since| UNIX_EPOCH.checked_add(since)),
             key: key.into(),
             value: if is_member { Value::rest(kv.value()) } else { kv.value() }.into(),
         }
@@ -111,7 +114,8 @@ impl Waiter {
         self.capacity
     }
 
-    /// Returns when it queued, in whole seconds of its own clock. `None` in elections and for keys of other clients.
+    /// Returns when it queued, in whole seconds of its own clock. `None` in elections, for keys of other clients, and
+    /// after the year 9999.
     #[must_use]
     pub fn since(&self) -> Option<SystemTime> {
         self.since
