@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`reader`] | Which requests are sent? |
 //! | [`queues`] | Which keys form a queue, and who holds? |
+//! | [`removal`] | Which command removes a key? |
 //! | [`sessions`] | Who owns a lease, and which priority has a candidate? |
 //! | [`pools`] | Which queues form a pool of numbers? |
 //! | [`jobs`] | What became of a job? |
@@ -16,5 +17,6 @@ pub(crate) mod partitions;
 pub(crate) mod pools;
 pub(crate) mod queues;
 pub(crate) mod reader;
+mod removal;
 pub(crate) mod sessions;
 pub(crate) mod snapshot;

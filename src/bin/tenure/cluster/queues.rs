@@ -6,6 +6,7 @@ use serde::Deserialize;
 use tenure::{Kind, Waiter};
 
 use super::pools::PoolPart;
+use super::removal::removal;
 
 /// The part of a path below which keys belong to no queue.
 pub(super) const SESSION: &str = "~session";
@@ -63,25 +64,16 @@ impl Place {
         self.pool.is_some_and(|part| part.number.is_none())
     }
 
-    /// For a key without a lease: the command that removes it, safe to paste into a shell.
+    /// For a key without a lease: the command that removes it, if there is one.
     pub(crate) fn removal(&self) -> Option<String> {
-        let key = Some(self.waiter.key()).filter(|_| self.waiter.lease() == 0)?;
-        let is_plain =
-            !key.starts_with('-') && key.chars().all(|letter| letter.is_alphanumeric() || "/-_.".contains(letter));
-        Some(if is_plain {
-            format!("etcdctl del {key}")
-        } else {
-            format!("etcdctl del -- '{}'", key.replace('\'', r"'\''"))
-        })
+        (self.waiter.lease() == 0).then(|| removal(self.waiter.key().as_bytes()))?
     }
 
     /// For a key without a lease: what that means, and what to do.
     pub(crate) fn warning(&self) -> Option<String> {
-        let key = self.waiter.key();
-        let removal = self.removal()?;
-        Some(format!(
-            "the key {key} has no lease: it does not expire, and blocks this name; if nobody needs it: {removal}"
-        ))
+        let key = Some(self.waiter.key()).filter(|_| self.waiter.lease() == 0)?;
+        let advice = self.removal().map(|removal| format!("; if nobody needs it: {removal}")).unwrap_or_default();
+        Some(format!("the key {key} has no lease: it does not expire, and blocks this name{advice}"))
     }
 
     pub(crate) fn kind(&self) -> &'static str {

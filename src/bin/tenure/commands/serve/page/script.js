@@ -181,8 +181,8 @@ async function details() {
   }
   fill($("#queue"), found, (entry) => {
     const since = entry.since && `${duration(now() - entry.since)} ago`;
-    const lease = entry.remove ? `none; to remove the key: ${entry.remove}` : entry.lease;
-    const who = entry.remove ? "(key without a lease)" : entry.identity;
+    const lease = entry.remove ? `none; to remove the key: ${entry.remove}` : entry.lease.replace(/^0$/, "none");
+    const who = entry.lease === "0" ? "(key without a lease)" : entry.identity;
     const left = entry.ttl && `${duration(entry.remaining)} of ${duration(entry.ttl)}`;
     return [entry.holds ? "★" : "", who, lockRequest(entry), entry.token, since, lease, left, entry.value];
   });
