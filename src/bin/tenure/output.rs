@@ -10,6 +10,7 @@ use std::fmt;
 use std::io::{self, ErrorKind, Write as _};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ratatui::text::Span;
 use serde_json::{Value, json};
 use tenure::{Loss, Revocation};
 use tokio::task::spawn_blocking;
@@ -19,6 +20,9 @@ use crate::failure::{Exit, Failure, NO_READER};
 use crate::printable::printable;
 use crate::process::held::Hold;
 use crate::stderr::{self, OUTPUT_TIMEOUT};
+
+/// A wider cell is printed whole, and shifts the rest of its own row. Otherwise every row would be padded to it.
+const MAX_COLUMN_WIDTH: usize = 200;
 
 /// The output format.
 #[derive(Clone, Copy, Debug)]
@@ -184,6 +188,11 @@ pub(crate) fn json_escapes(json: &str) -> String {
     escaped
 }
 
+/// Returns how many columns of a terminal a printable text takes.
+pub(crate) fn width(text: &str) -> usize {
+    Span::raw(text).width()
+}
+
 /// Prints a table, or an array of objects.
 pub(crate) struct Table<const N: usize> {
     head: [&'static str; N],
@@ -220,17 +229,46 @@ impl<const N: usize> fmt::Display for Table<N> {
         }
         let head = self.head.map(str::to_owned);
         let widths: [usize; N] = std::array::from_fn(|column| {
-            let cells = self.rows.iter().chain([&head]).map(|row| row[column].chars().count());
-            cells.max().unwrap_or(0)
+            let cells = self.rows.iter().chain([&head]).map(|row| width(&row[column]));
+            cells.filter(|width| *width <= MAX_COLUMN_WIDTH).max().unwrap_or(0)
         });
         for row in [&head].into_iter().chain(&self.rows) {
-            // A format's own width ends at 65,535, and a value may be longer.
-            let cells = row.iter().zip(widths).map(|(cell, width)| {
-                let padding = " ".repeat(width - cell.chars().count());
+            let cells = row.iter().zip(widths).map(|(cell, column)| {
+                let padding = " ".repeat(column.saturating_sub(width(cell)));
                 format!("{cell}{padding}")
             });
             writeln!(f, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn lines(names: &[&str]) -> Vec<String> {
+        let mut table = Table::new(["NAME", "|"]);
+        for name in names {
+            table.line([(*name).to_owned(), "|".to_owned()]);
+        }
+        table.to_string().lines().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_long_cell_makes_no_other_row_longer() {
+        let long = "x".repeat(100_000);
+        assert_eq!(lines(&["a", &long]), ["NAME  |", "a     |", &format!("{long}  |")]);
+    }
+
+    proptest! {
+        #[test]
+        fn columns_are_in_line_on_a_terminal(name in "[aé東🦀\u{301}\n]{0,6}") {
+            let columns = |line: &String| line.chars().count() + line.matches(['東', '🦀']).count();
+            let widths: Vec<_> = lines(&[&name]).iter().map(columns).collect();
+            prop_assert_eq!(&widths, &[widths[0]; 2]);
+        }
     }
 }

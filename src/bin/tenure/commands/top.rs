@@ -2,6 +2,7 @@
 //!
 //! One task follows etcd and updates a model in memory. The visible part of the model is drawn.
 
+mod cells;
 mod screen;
 mod view;
 

@@ -6,8 +6,8 @@ use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Cell, Paragraph, Row, Table};
 
+use super::cells::{Grid, draw_line};
 use super::view::{Sort, View};
 use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::{Listed, Model};
@@ -16,9 +16,6 @@ use crate::printable::printable;
 
 /// How many holders are named at most.
 const MAX_NAMED_HOLDERS: usize = 12;
-
-/// The least width of the column for what an entry asks for.
-const REQUEST_WIDTH: usize = 13;
 
 /// What does not change between two drawings.
 pub(crate) struct Screen {
@@ -63,41 +60,40 @@ impl Screen {
         let rate = model.rate(handoffs);
         let figures = format!("{names} names, {held} held, {waiting} waiting, {rate:.1} hand-offs/s");
         let width = u16::try_from(figures.len()).unwrap_or(u16::MAX);
-        let [left, right] = Layout::horizontal([Constraint::Min(0), Constraint::Length(width)]).areas(area);
-        frame.render_widget(Line::styled(&*self.title, Modifier::BOLD), left);
-        frame.render_widget(Line::raw(figures), right);
+        let [left, right] = Layout::horizontal([Constraint::Min(0), Constraint::Length(width)]).spacing(1).areas(area);
+        draw_line(frame, left, Line::styled(&*self.title, Modifier::BOLD));
+        draw_line(frame, right, Line::raw(figures));
     }
 
     fn names(&self, frame: &mut Frame, area: Rect, model: &Model, view: &mut View, now: &Now) -> Vec<i64> {
         let (names, cursor) = view.names(model, lines(area));
-        let rows = names.iter().enumerate().map(|(at, listed)| {
+        let rows = names.iter().map(|listed| {
             let holder = listed.holders().next();
             let by = listed.held_by(&model.sessions, MAX_NAMED_HOLDERS);
             let rate = model.rate(listed.handoffs());
-            let row = Row::new([
-                Cell::from(printable(&listed.name)),
-                Cell::from(listed.kind()),
+            [
+                Line::raw(printable(&listed.name)),
+                Line::raw(listed.kind()),
                 right(listed.holding().to_string()),
                 right(listed.waiting().to_string()),
                 self.holder(if by.is_empty() { "-".to_owned() } else { by }, holder.is_some()),
                 right(holder.map_or_else(dash, |place| age(place, now))),
                 right(holder.map_or_else(dash, |place| left(place, model).map_or_else(dash, |(_, left)| left))),
                 right(if rate > 0.0 { format!("{rate:.1}") } else { dash() }),
-            ]);
-            row.style(selected(at == cursor))
+            ]
         });
 
         let sorted = |column| if view.sort == column { Modifier::UNDERLINED } else { Modifier::empty() };
-        let head = Row::new([
-            Cell::from("NAME").style(sorted(Sort::Name)),
-            Cell::from("KIND"),
+        let head = [
+            Line::raw("NAME").style(sorted(Sort::Name)),
+            Line::raw("KIND"),
             right("HOLD".into()),
             right("WAIT".into()).style(sorted(Sort::Waiters)),
-            Cell::from("HELD BY"),
+            Line::raw("HELD BY"),
             right("AGE".into()),
             right("LEASE".into()),
             right("H-OFF/S".into()).style(sorted(Sort::Activity)),
-        ]);
+        ];
         let widths = [
             Constraint::Fill(5),
             Constraint::Length(9),
@@ -108,7 +104,7 @@ impl Screen {
             Constraint::Length(5),
             Constraint::Length(7),
         ];
-        frame.render_widget(Table::new(rows, widths).header(head.style(Modifier::BOLD)), area);
+        Grid { widths, head, rows: rows.collect(), cursor }.draw(frame, area);
 
         // The caller asks etcd only for the leases that are on the screen.
         names.iter().filter_map(|listed| listed.holders().next()).map(|place| place.waiter.lease()).collect()
@@ -117,11 +113,12 @@ impl Screen {
     fn queue(&self, frame: &mut Frame, area: Rect, name: &str, model: &Model, view: &mut View, now: &Now) -> Vec<i64> {
         let listed = model.listed().into_iter().find(|listed| listed.name == name);
         let facts = model.job(name).as_ref().map(JobReport::lines).unwrap_or_default();
-        let facts: Vec<Line> = facts.iter().map(|fact| Line::raw(printable(fact).into_owned())).collect();
         let height = u16::try_from(facts.len()).unwrap_or(u16::MAX);
         let [title, job, area] =
             Layout::vertical([Constraint::Length(1), Constraint::Length(height), Constraint::Min(0)]).areas(area);
-        frame.render_widget(Paragraph::new(facts), job);
+        for (fact, line) in facts.iter().zip(job.rows()) {
+            draw_line(frame, line, Line::raw(printable(fact)));
+        }
 
         let places: Vec<&Place> = listed.iter().flat_map(Listed::places).collect();
         let (visible, cursor) = view.places(places.len(), lines(area));
@@ -135,50 +132,45 @@ impl Screen {
             }
             None => "nobody holds it and nobody waits".to_owned(),
         };
-        frame.render_widget(Line::raw(format!("{}: {state}", printable(name))), title);
+        draw_line(frame, title, Line::raw(format!("{}: {state}", printable(name))));
 
         let rows = places[visible.clone()].iter().enumerate().map(|(at, place)| {
             let lease = left(place, model).map_or_else(dash, |(granted, left)| format!("{left} of {granted}"));
-            let row = Row::new([
+            [
                 right((visible.start + at).to_string()),
-                Cell::from(if place.holds { "*" } else { "" }),
+                Line::raw(if place.holds { "*" } else { "" }),
                 self.holder(model.sessions.label(place).to_owned(), place.holds),
-                Cell::from(printable(&model.sessions.request(place)).into_owned()),
+                Line::raw(printable(&model.sessions.request(place)).into_owned()),
                 right(place.waiter.token().to_string()),
                 right(age(place, now)),
                 right(lease),
-                Cell::from(
+                Line::raw(
                     printable(place.removal().as_deref().or(place.value.as_deref()).unwrap_or_default()).into_owned(),
                 ),
-            ]);
-            row.style(selected(at == cursor))
+            ]
         });
 
-        let head = Row::new([
+        let head = [
             right("#".into()),
-            Cell::from(""),
-            Cell::from("IDENTITY"),
-            Cell::from("KIND"),
+            Line::raw(""),
+            Line::raw("IDENTITY"),
+            Line::raw("KIND"),
             right("TOKEN".into()),
             right("AGE".into()),
             right("LEASE".into()),
-            Cell::from("VALUE"),
-        ]);
-        let request = places[visible.clone()]
-            .iter()
-            .map(|place| model.sessions.request(place).len())
-            .fold(REQUEST_WIDTH, usize::max);
+            Line::raw("VALUE"),
+        ];
         let widths = [
             Constraint::Length(4),
             Constraint::Length(1),
             Constraint::Fill(4),
-            Constraint::Length(u16::try_from(request).unwrap_or(u16::MAX)),
+            Constraint::Length(13),
             Constraint::Length(9),
             Constraint::Length(6),
             Constraint::Length(14),
             Constraint::Fill(3),
         ];
-        frame.render_widget(Table::new(rows, widths).header(head.style(Modifier::BOLD)), area);
+        Grid { widths, head, rows: rows.collect(), cursor }.draw(frame, area);
 
         places[visible].iter().map(|place| place.waiter.lease()).collect()
     }
@@ -202,11 +194,11 @@ impl Screen {
             let filter = if view.filter.is_empty() { String::new() } else { format!(": {}", view.filter) };
             Line::raw(format!("q quit  s sort: {sort}  / filter{filter}  Enter open"))
         };
-        frame.render_widget(Paragraph::new(line), area);
+        draw_line(frame, area, line);
     }
 
-    fn holder(&self, text: String, holds: bool) -> Cell<'static> {
-        let cell = Cell::from(printable(&text).into_owned());
+    fn holder(&self, text: String, holds: bool) -> Line<'static> {
+        let cell = Line::raw(printable(&text).into_owned());
         if holds && self.colour { cell.style(Color::Green) } else { cell }
     }
 }
@@ -216,16 +208,12 @@ fn lines(area: Rect) -> usize {
     usize::from(area.height.saturating_sub(1))
 }
 
-fn right(text: String) -> Cell<'static> {
-    Cell::from(Line::from(text).right_aligned())
+fn right(text: String) -> Line<'static> {
+    Line::from(text).right_aligned()
 }
 
 fn dash() -> String {
     "-".to_owned()
-}
-
-fn selected(is: bool) -> Style {
-    if is { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() }
 }
 
 fn age(place: &Place, now: &Now) -> String {
