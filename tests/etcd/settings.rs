@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Stdio;
 
 use super::secure::Secure;
+use crate::common::command::Running;
 use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
@@ -113,6 +114,39 @@ async fn certificates_and_keys_can_come_from_pipes() -> TestResult {
         shell.env("ETCDCTL_ENDPOINTS", format!("https://{}", etcd.address));
         let (code, said) = outcome(&mut shell).await?;
         assert_eq!(code, Some(0), "{script}: {said}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_huge_file_is_refused_with_the_limit() -> TestResult {
+    let (closed, dir) = (crate::common::port::Port::reserve()?, tempfile::tempdir()?);
+    fs::File::create(dir.path().join("huge"))?.set_len((16 << 20) + 1)?;
+    for flags in
+        [["--cacert", "huge", "--json"], ["--cert", "huge", "--key=huge"], ["--password-file", "huge", "--user=name"]]
+    {
+        let mut ls = tenure(&closed.address.to_string(), &["ls"]);
+        let (code, said) = outcome(ls.args(flags).current_dir(dir.path())).await?;
+        assert!(code == Some(2) && said.contains(&format!("{} huge: ", flags[0])) && said.contains("16 MiB"), "{said}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_signal_ends_the_wait_for_a_pipe() -> TestResult {
+    let (closed, dir) = (crate::common::port::Port::reserve()?, tempfile::tempdir()?);
+    let commands =
+        [&["lock", "name"][..], &["observe", "name"], &["serve", "--listen=127.0.0.1:0"], &["reap", "--follow", "."]];
+    for args in commands {
+        let pipe = dir.path().join(args[0]);
+        assert!(Command::new("mkfifo").arg(&pipe).status().await?.success());
+        let mut command = tenure(&closed.address.to_string(), args);
+        command.arg("--cacert").arg(&pipe).current_dir(dir.path());
+        let mut running = Running::start(command)?;
+        // This returns when the command has opened the pipe, too.
+        let _silent = soon("it reads", tokio::fs::OpenOptions::new().write(true).open(&pipe)).await?;
+        running.signal("-TERM").await?;
+        running.ends_with(143).await?;
     }
     Ok(())
 }

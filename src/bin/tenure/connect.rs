@@ -7,6 +7,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tenure::etcd_client::{Client, ConnectOptions, Error, TlsOptions};
 use tenure::{Direct, Session, SessionBuilder};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::Common;
@@ -19,7 +20,7 @@ const MAX_REQUEST_TRIES: u32 = 5;
 
 /// A client, which connects with its first call. With a password, it logs in at once.
 pub(crate) async fn client(common: &Common) -> Result<Client, Failure> {
-    tenure::connect_client(&common.endpoints, options(common)?).await.map_err(|error| failure(common, error))
+    tenure::connect_client(&common.endpoints, options(common).await?).await.map_err(|error| failure(common, error))
 }
 
 /// Sends a request that changes nothing, and repeats it if that may help. If an answer takes long, the request is sent
@@ -61,7 +62,7 @@ pub(crate) async fn session(
     SessionOptions { ttl, identity, direct }: SessionOptions<'_>,
     limit: Option<Duration>,
 ) -> Result<Session, Failure> {
-    let mut builder = SessionBuilder::connect_with_fn(&common.endpoints, options(common)?);
+    let mut builder = SessionBuilder::connect_with_fn(&common.endpoints, options(common).await?);
     if let Some(ttl) = ttl {
         builder = builder.ttl(ttl);
     }
@@ -115,8 +116,10 @@ pub(crate) fn find_password(common: &mut Common) -> Result<(), Failure> {
 }
 
 /// Returns a function that reads the certificates again for every connection.
-fn options(common: &Common) -> Result<impl Fn() -> io::Result<ConnectOptions> + use<>, Failure> {
-    read_options(common)?;
+async fn options(common: &Common) -> Result<impl Fn() -> io::Result<ConnectOptions> + use<>, Failure> {
+    // A pipe may never get a writer, and signals have to be heard meanwhile.
+    let first = common.clone();
+    spawn_blocking(move || read_options(&first)).await.map_err(io::Error::from)??;
     let common = common.clone();
     Ok(move || read_options(&common).map_err(|failure| io::Error::other(failure.message)))
 }

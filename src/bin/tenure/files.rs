@@ -1,6 +1,7 @@
 //! Reads certificates, keys and passwords. An error names the flag, the file, and what the file holds instead.
 
 use std::collections::BTreeMap;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, fs, io};
@@ -15,6 +16,9 @@ use tenure::etcd_client::{Certificate, Identity};
 use crate::failure::{Failure, USAGE};
 
 pub(crate) const NO_NAME: &str = "expected the name of a file, found what looks like its content";
+
+/// All authorities of a system have a few hundred kB.
+const MAX_FILE_MIB: u64 = 16;
 
 /// The shortest key has so many letters in base64, and so has a line of PEM.
 const MIN_BASE64_LETTERS: usize = 64;
@@ -116,13 +120,23 @@ impl File {
 fn read_again(path: &Path) -> io::Result<Vec<u8>> {
     static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
     if path.is_file() {
-        return fs::read(path);
+        return read_limited(path);
     }
     let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
     if !pipes.contains_key(path) {
-        pipes.insert(path.to_owned(), fs::read(path)?);
+        pipes.insert(path.to_owned(), read_limited(path)?);
     }
     Ok(pipes[path].clone())
+}
+
+fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
+    let mut limited = fs::File::open(path)?.take((MAX_FILE_MIB << 20) + 1);
+    let mut bytes = Vec::new();
+    limited.read_to_end(&mut bytes)?;
+    if limited.limit() == 0 {
+        return Err(io::Error::other(format!("the file is larger than the limit of {MAX_FILE_MIB} MiB")));
+    }
+    Ok(bytes)
 }
 
 /// Says what a file holds in which `wanted` was not found. Quotes nothing of it, because it may be secret.
