@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 /// Which names to list.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Scope {
     /// Only names that begin with this.
     #[arg(default_value = "", hide_default_value = true)]
@@ -16,6 +16,13 @@ pub(crate) struct Scope {
     /// prefix.
     #[arg(long)]
     pub(crate) all: bool,
+}
+
+impl Scope {
+    /// Returns whether all keys of `name` begin with the prefix.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        name.starts_with(&self.prefix) || self.prefix.strip_suffix('/') == Some(name)
+    }
 }
 
 /// How long to wait for the lock.

@@ -252,16 +252,19 @@ impl Queue {
 pub(crate) enum KeyPrefix<'a> {
     /// Below this name.
     Name(&'a str),
-    Sessions,
+    /// Among the keys of the sessions of this namespace. It may lie below the one that was asked for.
+    Sessions(&'a str),
 }
 
 impl<'a> KeyPrefix<'a> {
     /// Returns `None` if the key is outside the namespace, or not below a valid name.
     pub(crate) fn of(namespace: &str, key: &'a [u8]) -> Option<Self> {
-        let (name, _) = str::from_utf8(key).ok()?.strip_prefix(namespace)?.rsplit_once('/')?;
-        // The sessions of this namespace, and of namespaces below it.
-        if name.split('/').any(|part| part == SESSION) {
-            return Some(Self::Sessions);
+        // The last part need not be text.
+        let directory = str::from_utf8(&key[..=key.iter().rposition(|byte| *byte == b'/')?]).ok()?;
+        let name = directory.strip_prefix(namespace)?.strip_suffix('/')?;
+        let below: usize = name.split('/').take_while(|part| *part != SESSION).map(|part| part.len() + 1).sum();
+        if below < name.len() {
+            return Some(Self::Sessions(&directory[..namespace.len() + below]));
         }
         let is_name = !name.is_empty() && !name.starts_with('~') && !name.contains('\0');
         is_name.then_some(Self::Name(name))

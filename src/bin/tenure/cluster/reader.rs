@@ -1,6 +1,7 @@
 //! Reads keys from etcd, with retries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -53,10 +54,10 @@ impl Reader {
     }
 
     /// Returns all queues in the scope. Directories of other keys are counted only.
-    pub(crate) async fn all(&self, Scope { prefix, all }: &Scope) -> Result<Snapshot, Failure> {
-        let (keys, revision) = self.range(&format!("{}{prefix}", self.namespace), Values::Leave).await?;
+    pub(crate) async fn all(&self, scope: &Scope) -> Result<Snapshot, Failure> {
+        let (keys, revision) = self.keys(&scope.prefix).await?;
         let read = |queue: Queue| async {
-            if *all {
+            if scope.all {
                 self.queue(queue.name).await.map(Queue::declared)
             } else if queue.is_one() {
                 self.queue(queue.name).await
@@ -64,8 +65,33 @@ impl Reader {
                 Ok(queue)
             }
         };
-        let queues = stream::iter(self.queues_of(&keys)).map(read).buffered(AT_ONCE).try_collect().await?;
-        Ok(Snapshot { revision, queues, sessions: self.sessions().await, jobs: self.jobs(prefix).await })
+        let queues = self.queues_of(&keys).filter(|queue| scope.has(&queue.name));
+        let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
+
+        let mut namespaces = BTreeSet::from([&*self.namespace]);
+        namespaces.extend(keys.iter().filter_map(|kv| self.namespace_of_session(kv)));
+        let sessions = self.sessions(namespaces).await?;
+        let statuses = range_of(&format!("{}{}", Jobs::status_prefix(&self.namespace), scope.prefix));
+        Ok(Snapshot { revision, queues, sessions, jobs: self.jobs(&scope.prefix, statuses).await? })
+    }
+
+    /// Returns the keys that begin with `prefix`, without their values. Leaves out the keys of our namespace's
+    /// sessions, since the records of jobs are among them.
+    async fn keys(&self, prefix: &str) -> Result<(Vec<KeyValue>, i64), Failure> {
+        let all = range_of(&format!("{}{prefix}", self.namespace));
+        if !Sessions::prefix("").starts_with(prefix) {
+            return self.range(all, Values::Leave).await;
+        }
+        let sessions = range_of(&Sessions::prefix(&self.namespace));
+        let (mut keys, revision) = self.range(all.start..sessions.start, Values::Leave).await?;
+        let (mut later, _) = self.range(sessions.end..all.end, Values::Leave).await?;
+        keys.append(&mut later);
+        Ok((keys, revision))
+    }
+
+    fn namespace_of_session<'a>(&self, kv: &'a KeyValue) -> Option<&'a str> {
+        let KeyPrefix::Sessions(namespace) = KeyPrefix::of(&self.namespace, kv.key())? else { return None };
+        Some(namespace)
     }
 
     /// The queue of one name, which may be empty.
@@ -79,7 +105,7 @@ impl Reader {
 
     /// Returns the queues `NAME/N`. If `name` is a pool, they are its numbers. Also returns the revision of the read.
     pub(crate) async fn numbers(&self, name: &str) -> Result<(Vec<Queue>, i64), Failure> {
-        let (keys, revision) = self.range(&format!("{}{name}/", self.namespace), Values::Bring).await?;
+        let (keys, revision) = self.range(range_of(&format!("{}{name}/", self.namespace)), Values::Bring).await?;
         let is_number = |queue: &Queue| numbered(&queue.name).is_some_and(|(pool, _)| pool == name);
         Ok((self.queues_of(&keys).filter(is_number).collect(), revision))
     }
@@ -105,20 +131,38 @@ impl Reader {
         places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places))
     }
 
-    /// Returns the jobs whose names begin with `prefix`.
-    pub(crate) async fn jobs(&self, prefix: &str) -> Jobs {
-        let found = self.range(&format!("{}{prefix}", Jobs::status_prefix(&self.namespace)), Values::Bring).await;
-        let mut jobs = Jobs::new(&self.namespace, prefix);
-        for kv in found.iter().flat_map(|(kvs, _)| kvs) {
-            jobs.put(kv);
-        }
-        jobs.tick(SystemTime::now());
-        jobs
+    /// Returns the job `name`, if there is one.
+    pub(crate) async fn job(&self, name: &str) -> Result<Jobs, Failure> {
+        let key = format!("{}{name}", Jobs::status_prefix(&self.namespace)).into_bytes();
+        self.jobs(name, key.clone()..after(&key)).await
     }
 
-    pub(crate) async fn sessions(&self) -> Sessions {
-        let found = self.range(&Sessions::prefix(&self.namespace), Values::Bring).await;
-        found.map_or_else(|_| Sessions::default(), |(kvs, _)| Sessions::new(&kvs))
+    async fn jobs(&self, prefix: &str, statuses: Range<Vec<u8>>) -> Result<Jobs, Failure> {
+        let mut jobs = Jobs::new(&self.namespace, prefix);
+        for kv in self.if_permitted(statuses).await? {
+            jobs.put(&kv);
+        }
+        jobs.tick(SystemTime::now());
+        Ok(jobs)
+    }
+
+    pub(crate) async fn sessions(&self, namespaces: impl IntoIterator<Item = &str>) -> Result<Sessions, Failure> {
+        let ranges = stream::iter(namespaces.into_iter().flat_map(Sessions::ranges));
+        let found: Vec<_> = ranges.map(|range| self.if_permitted(range)).buffered(AT_ONCE).try_collect().await?;
+        let mut sessions = Sessions::default();
+        for kv in found.iter().flatten() {
+            sessions.put(kv);
+        }
+        Ok(sessions)
+    }
+
+    /// Reads keys with their values. Returns none if etcd refuses.
+    async fn if_permitted(&self, range: Range<Vec<u8>>) -> Result<Vec<KeyValue>, Failure> {
+        match self.range(range, Values::Bring).await {
+            Ok((kvs, _)) => Ok(kvs),
+            Err(failure) if failure.code == UNREACHABLE => Err(failure),
+            Err(_) => Ok(Vec::new()),
+        }
     }
 
     /// Returns the TTL of a lease and the remaining time, or `None` if the lease is gone or the user may not read it.
@@ -134,7 +178,7 @@ impl Reader {
 
     /// The revision that the cluster has reached, for whoever may read `prefix`.
     pub(crate) async fn revision(&self, prefix: &str) -> Result<i64, Failure> {
-        let (key, _) = range_of(&format!("{}{prefix}", self.namespace));
+        let key = range_of(&format!("{}{prefix}", self.namespace)).start;
         let key = key.as_slice();
         let options = &GetOptions::new().with_count_only();
         let reply =
@@ -144,7 +188,7 @@ impl Reader {
 
     /// All changes from `revision` on of keys that begin with `prefix`, in the namespace.
     pub(crate) async fn watch(&self, prefix: &str, revision: i64) -> Result<WatchStream, Failure> {
-        let (from, end) = range_of(&format!("{}{prefix}", self.namespace));
+        let Range { start: from, end } = range_of(&format!("{}{prefix}", self.namespace));
         let options = WatchOptions::new().with_range(end).with_start_revision(revision);
         let watch = self.client.watch_client().max_decoding_message_size(MAX_REPLY).watch(from, Some(options)).await;
         watch.map_err(|error| self.failure(error))
@@ -154,12 +198,12 @@ impl Reader {
         Failure::of_client(&self.endpoints, error)
     }
 
-    /// Reads all keys that begin with `prefix`, in several requests. Also returns the revision of the first request.
+    /// Reads a range of keys, in several requests. Also returns the revision of the first request.
     ///
     /// The later requests do not ask for that revision, since etcd may have compacted it. The model takes keys that are
     /// newer than its revision.
-    async fn range(&self, prefix: &str, values: Values) -> Result<(Vec<KeyValue>, i64), Failure> {
-        let (mut from, end) = range_of(prefix);
+    async fn range(&self, range: Range<Vec<u8>>, values: Values) -> Result<(Vec<KeyValue>, i64), Failure> {
+        let Range { start: mut from, end } = range;
         let mut revision = 0;
         let mut found = Vec::new();
         loop {
@@ -177,10 +221,12 @@ impl Reader {
                 revision = reply.header().map_or(0, ResponseHeader::revision);
             }
             found.append(&mut reply.take_kvs());
-            match found.last().filter(|_| more) {
-                Some(last) => from = [last.key(), &[0]].concat(),
-                None => return Ok((found, revision)),
-            }
+            let Some(last) = found.last().filter(|_| more) else { return Ok((found, revision)) };
+            from = match self.namespace_of_session(last) {
+                // One key is enough to tell of another namespace, which may have many records.
+                Some(namespace) if values == Values::Leave => range_of(&Sessions::prefix(namespace)).end,
+                _ => after(last.key()),
+            };
         }
     }
 
@@ -197,11 +243,17 @@ enum Values {
 
 /// Returns the first key that can begin with `prefix`, and the first key after all of these. As an end, `\0` means that
 /// there is no key after them.
-fn range_of(prefix: &str) -> (Vec<u8>, Vec<u8>) {
+fn range_of(prefix: &str) -> Range<Vec<u8>> {
     let prefix = prefix.as_bytes();
     let kept = prefix.iter().rposition(|byte| *byte < u8::MAX);
     let end = kept.map_or(vec![0], |last| [&prefix[..last], &[prefix[last] + 1]].concat());
-    (if prefix.is_empty() { vec![0] } else { prefix.to_vec() }, end)
+    let start = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
+    start..end
+}
+
+/// Returns the first key that can follow `key`.
+fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
 }
 
 /// Adds the first key of a range to the error if a permission is missing. etcd names none.

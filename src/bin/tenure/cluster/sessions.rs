@@ -1,6 +1,7 @@
 //! What the sessions' own keys say: who owns which lease, and the priorities of candidates. No I/O.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::Deserialize;
 use tenure::Waiter;
@@ -25,12 +26,10 @@ impl Sessions {
         format!("{namespace}{SESSION}/")
     }
 
-    pub(crate) fn new(kvs: &[KeyValue]) -> Self {
-        let mut sessions = Self::default();
-        for kv in kvs {
-            sessions.put(kv);
-        }
-        sessions
+    /// Returns the ranges that have the owners, and the priorities. The records of jobs lie between and after them.
+    pub(crate) fn ranges(namespace: &str) -> [Range<Vec<u8>>; 2] {
+        let key = |tail| format!("{}{tail}", Self::prefix(namespace)).into_bytes();
+        [key("0")..key("g"), key("priority/")..key("rank0")]
     }
 
     /// Adds one of these keys. Other messages than priorities are ignored.
@@ -40,6 +39,7 @@ impl Sessions {
             priority: u32,
         }
         let waiter = Waiter::from(kv);
+        self.remove(waiter.key());
         if let Some(lease) = session_of(waiter.key()) {
             self.owners.insert(lease, waiter.identity().to_owned());
         } else if let Some(about) = priority_of(waiter.key())
@@ -86,7 +86,7 @@ impl Sessions {
 fn session_of(key: &str) -> Option<i64> {
     let (prefix, lease) = key.rsplit_once('/')?;
     let is_theirs = prefix.rsplit('/').next() == Some(SESSION);
-    is_theirs.then(|| i64::from_str_radix(lease, 16).ok()).flatten()
+    is_theirs.then(|| i64::from_str_radix(lease, 16).ok())?.filter(|id| format!("{id:x}") == lease)
 }
 
 /// Returns the candidate whose priority this key states, and the key.

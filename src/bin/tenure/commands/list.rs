@@ -128,7 +128,8 @@ async fn read_name(reader: &Reader, name: &str) -> Result<Model, Failure> {
     let (mut queues, revision) = reader.numbers(name).await?;
     queues.push(reader.queue(name.to_owned()).await?.declared());
     let mut model = Model::new(&reader.namespace, Instant::now());
-    model.read(Snapshot { revision, queues, sessions: reader.sessions().await, jobs: reader.jobs(name).await });
+    let sessions = reader.sessions([&*reader.namespace]).await?;
+    model.read(Snapshot { revision, queues, sessions, jobs: reader.job(name).await? });
     Ok(model)
 }
 

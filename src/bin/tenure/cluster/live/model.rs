@@ -220,11 +220,11 @@ impl Model {
         self.revision = self.revision.max(kv.mod_revision());
         let key = kv.key_str().ok()?;
         match (KeyPrefix::of(&self.namespace, kv.key())?, event.event_type()) {
-            (KeyPrefix::Sessions, EventType::Put) => {
+            (KeyPrefix::Sessions(_), EventType::Put) => {
                 self.sessions.put(kv);
                 self.jobs.put(kv);
             }
-            (KeyPrefix::Sessions, EventType::Delete) => {
+            (KeyPrefix::Sessions(_), EventType::Delete) => {
                 self.sessions.remove(key);
                 self.jobs.remove(kv);
             }
