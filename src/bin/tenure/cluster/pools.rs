@@ -30,25 +30,36 @@ impl PoolPart {
     }
 }
 
-/// The pools that are in use, each with the count that was stated last.
+/// The pools of which keys tell. For each: how many of its keys have which token, and state which count.
 #[derive(Default)]
-pub(crate) struct Pools(BTreeMap<String, u32>);
+pub(crate) struct Pools(BTreeMap<String, BTreeMap<(i64, u32), usize>>);
 
 impl Pools {
-    /// Notes what an entry of the queue `name` states. Returns the name of its pool if that was not known.
-    pub(crate) fn learn<'a>(&mut self, name: &'a str, part: PoolPart) -> Option<&'a str> {
-        let pool = part.pool(name)?;
-        let known = self.0.insert(pool.to_owned(), part.count);
-        known.is_none().then_some(pool)
+    /// Notes that the key with `token` states a count for `pool`.
+    pub(crate) fn learn(&mut self, pool: &str, token: i64, count: u32) {
+        *self.0.entry(pool.to_owned()).or_default().entry((token, count)).or_default() += 1;
+    }
+
+    /// Takes back what it has learnt from one key.
+    pub(crate) fn forget(&mut self, pool: &str, token: i64, count: u32) {
+        let Some(stated) = self.0.get_mut(pool) else { return };
+        if let Some(keys @ 2..) = stated.remove(&(token, count)) {
+            stated.insert((token, count), keys - 1);
+        }
+        if stated.is_empty() {
+            self.0.remove(pool);
+        }
+    }
+
+    /// Returns the count that the newest key of `pool` states.
+    pub(crate) fn count(&self, pool: &str) -> Option<u32> {
+        let ((_, count), _) = self.0.get(pool)?.last_key_value()?;
+        Some(*count)
     }
 
     /// Returns the pool to which the queue `name` belongs, and what its entries are there.
     pub(crate) fn of<'a>(&self, name: &'a str) -> Option<(&'a str, PoolPart)> {
-        let part = |pool, number| Some((pool, PoolPart { count: *self.0.get(pool)?, number }));
+        let part = |pool, number| Some((pool, PoolPart { count: self.count(pool)?, number }));
         part(name, None).or_else(|| numbered(name).and_then(|(pool, number)| part(pool, Some(number))))
-    }
-
-    pub(crate) fn retain(&mut self, is_in_use: impl Fn(&str) -> bool) {
-        self.0.retain(|pool, _| is_in_use(pool));
     }
 }

@@ -1,8 +1,10 @@
 //! Groups keys into queues, and finds the holders. No I/O.
 
-use std::ptr;
+use std::{mem, ptr};
 
 use serde::Deserialize;
+use tenure::etcd_client::KeyValue;
+use tenure::etcd_client::proto::PbKeyValue;
 use tenure::{Kind, Waiter};
 
 use super::pools::PoolPart;
@@ -15,7 +17,7 @@ pub(super) const SESSION: &str = "~session";
 pub(crate) const PARTITION: &str = "partition";
 
 /// More numbered keys without a lease than this, below one name, are taken for other data.
-const MAX_HANDWRITTEN_KEYS: usize = 3;
+pub(super) const MAX_HANDWRITTEN_KEYS: usize = 3;
 
 /// One entry of a queue.
 #[derive(Clone, Debug)]
@@ -28,14 +30,29 @@ pub(crate) struct Place {
     pub(crate) member: Option<u64>,
     /// For a number of a pool, and for somebody who waits for one.
     pub(crate) pool: Option<PoolPart>,
+    /// The same, by its own value alone.
+    stated_pool: Option<PoolPart>,
+    /// Its key, which need not be text.
+    pub(super) key: Box<[u8]>,
     /// Its key ends with its own lease, as those of this crate and of Go's `concurrency` do.
-    stands: bool,
+    pub(super) stands: bool,
+    /// Its value was not read, or was forgotten.
+    is_unread: bool,
 }
 
 impl Place {
     pub(crate) fn new(waiter: Waiter) -> Self {
-        let value = String::from_utf8_lossy(waiter.value());
+        Self::at(waiter.key().as_bytes().into(), waiter)
+    }
+
+    pub(super) fn of(kv: &KeyValue) -> Self {
+        Self::at(kv.key().into(), kv.into())
+    }
+
+    fn at(key: Box<[u8]>, waiter: Waiter) -> Self {
         // A key without a lease may be other data, such as a password.
+        let waiter = if waiter.lease() == 0 && !states(&waiter) { without_value(waiter) } else { waiter };
+        let value = String::from_utf8_lossy(waiter.value());
         let says = waiter.lease() != 0 && (!states(&waiter) || waiter.kind() == Some(Kind::Member));
         let Purpose { member, pool } = Purpose::of(&waiter);
         Self {
@@ -44,8 +61,26 @@ impl Place {
             holds: false,
             member,
             pool,
+            stated_pool: pool,
+            key,
+            is_unread: false,
             waiter,
         }
+    }
+
+    /// Forgets its value.
+    pub(super) fn unread(self) -> Self {
+        Self { is_unread: true, ..Self::at(self.key, without_value(self.waiter)) }
+    }
+
+    /// Keys of one transaction have the same token.
+    fn order(&self) -> (i64, &[u8]) {
+        (self.waiter.token().into(), &self.key)
+    }
+
+    /// Returns what it says of its pool, if it is a key of a client of locks.
+    pub(super) fn stated_pool(&self) -> Option<PoolPart> {
+        self.stated_pool.filter(|_| self.stands)
     }
 
     /// Whether it has no lease, and a number as the last part of its key, as entries do: `0`, or a former lease.
@@ -66,7 +101,7 @@ impl Place {
 
     /// For a key without a lease: the command that removes it, if there is one.
     pub(crate) fn removal(&self) -> Option<String> {
-        (self.waiter.lease() == 0).then(|| removal(self.waiter.key().as_bytes()))?
+        (self.waiter.lease() == 0).then(|| removal(&self.key))?
     }
 
     /// For a key without a lease: what that means, and what to do.
@@ -106,6 +141,17 @@ impl Place {
     }
 }
 
+fn without_value(waiter: Waiter) -> Waiter {
+    if waiter.value().is_empty() {
+        return waiter;
+    }
+    // With neither a value nor a lease, the crate would take the lease from the name of the key.
+    let value = if waiter.lease() == 0 { vec![0] } else { Vec::new() };
+    let key = waiter.key().into();
+    let create_revision = waiter.token().into();
+    Waiter::from(&KeyValue(PbKeyValue { key, value, create_revision, lease: waiter.lease(), ..PbKeyValue::default() }))
+}
+
 /// What the key of a mutex says that it is for.
 #[derive(Default, Deserialize)]
 struct Purpose {
@@ -133,7 +179,7 @@ pub(crate) struct Queue {
     pub(crate) name: String,
     places: Vec<Place>,
     holding: usize,
-    /// Counted, so that large directories of other keys cost nothing.
+    /// How many of the keys end with their own lease.
     standing: usize,
     /// The user says that this is a queue, whatever its keys are.
     pub(crate) is_declared: bool,
@@ -141,7 +187,7 @@ pub(crate) struct Queue {
 
 impl Queue {
     pub(crate) fn new(name: String, mut places: Vec<Place>) -> Self {
-        places.sort_unstable_by_key(|place| place.waiter.token());
+        places.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
         let standing = places.iter().filter(|place| place.stands).count();
         let mut queue = Self { name, places, holding: 0, standing, is_declared: false };
         queue.settle();
@@ -188,28 +234,52 @@ impl Queue {
         !self.places.is_empty() && (self.standing > 0 || self.is_declared || is_by_hand())
     }
 
-    /// Adds a key that was written. It stays at the back until [`settle`](Self::settle).
-    pub(crate) fn put(&mut self, mut place: Place) {
-        let token = place.waiter.token();
-        if let Some(at) = self.places.iter().position(|known| known.waiter.key() == place.waiter.key()) {
-            if self.places[at].waiter.token() > token {
-                // The list was read after this write, and has a newer key.
-                return;
+    /// Adds a key that was written. If it was there before, returns the entry that is out of date.
+    pub(crate) fn put(&mut self, mut place: Place) -> Option<Place> {
+        let mut at = match self.find(&place) {
+            Ok(at) => {
+                place.holds = self.places[at].holds;
+                self.standing += usize::from(place.stands);
+                self.standing -= usize::from(self.places[at].stands);
+                return Some(mem::replace(&mut self.places[at], place));
             }
-            let known = self.take(at);
-            place.holds = known.holds && known.waiter.token() == token;
-        }
+            Err(at) => at,
+        };
+        let older = match self.places.iter().position(|known| known.key == place.key) {
+            // The list was read after this write, and has a newer key.
+            Some(newer) if newer >= at => return Some(place),
+            Some(older) => {
+                at -= 1;
+                Some(self.take(older))
+            }
+            None => None,
+        };
         self.standing += usize::from(place.stands);
-        let at = self.places.partition_point(|known| known.waiter.token() <= token);
         self.places.insert(at, place);
+        older
+    }
+
+    /// Returns whether the key of `place` is here, and its value is not.
+    pub(crate) fn lacks_value_of(&self, place: &Place) -> bool {
+        self.find(place).is_ok_and(|at| self.places[at].is_unread)
+    }
+
+    fn find(&self, place: &Place) -> Result<usize, usize> {
+        self.places.binary_search_by(|known| known.order().cmp(&place.order()))
     }
 
     /// Removes a key that was deleted at this revision.
-    pub(crate) fn remove(&mut self, key: &str, revision: i64) {
-        let gone = |place: &Place| place.waiter.key() == key && i64::from(place.waiter.token()) < revision;
-        if let Some(at) = self.places.iter().position(gone) {
-            self.take(at);
-        }
+    pub(crate) fn remove(&mut self, key: &[u8], revision: i64) -> Option<Place> {
+        let gone = |place: &Place| *place.key == *key && i64::from(place.waiter.token()) < revision;
+        let at = self.places.iter().position(gone)?;
+        Some(self.take(at))
+    }
+
+    /// Removes all keys.
+    pub(crate) fn clear(&mut self) -> Vec<Place> {
+        self.holding = 0;
+        self.standing = 0;
+        mem::take(&mut self.places)
     }
 
     fn take(&mut self, at: usize) -> Place {
@@ -218,11 +288,11 @@ impl Queue {
         place
     }
 
-    /// Takes the entries that do not say what they are for as this part of a pool.
-    pub(crate) fn join(&mut self, part: PoolPart) {
+    /// Takes the entries that do not say what they are for as this part of a pool, or of none.
+    pub(crate) fn join(&mut self, part: Option<PoolPart>) {
         let may_be = |place: &&mut Place| place.waiter.kind() == Some(Kind::Mutex) && place.member.is_none();
         for place in self.places.iter_mut().filter(may_be) {
-            place.pool.get_or_insert(part);
+            place.pool = place.stated_pool.or(part);
         }
     }
 

@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tenure::Viewer;
 use tenure::etcd_client::{
     Client, Error, GetOptions, GetResponse, KeyValue, ResponseHeader, WatchOptions, WatchStream,
 };
-use tenure::{Viewer, Waiter};
 use tonic::{Code, Status};
 
 use super::jobs::Jobs;
@@ -28,7 +28,7 @@ const KEYS_PER_PAGE: i64 = 5_000;
 const MAX_REPLY: usize = i32::MAX as usize;
 
 /// How many queues are read at once.
-const AT_ONCE: usize = 16;
+pub(super) const AT_ONCE: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -100,6 +100,11 @@ impl Reader {
             failure if failure.code == UNREACHABLE => Failure::of_cluster(&self.endpoints, error),
             failure => failure,
         })?;
+        if queue.iter().any(|waiter| waiter.key().contains(char::REPLACEMENT_CHARACTER)) {
+            // A viewer has keys only as text.
+            let (keys, _) = self.range(range_of(&format!("{}{name}/", self.namespace)), Values::Bring).await?;
+            return Ok(self.queues_of(&keys).find(|queue| queue.name == name).unwrap_or_default());
+        }
         Ok(Queue::new(name, queue.into_iter().map(Place::new).collect()))
     }
 
@@ -125,7 +130,7 @@ impl Reader {
         let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
         for kv in keys {
             if let Some(KeyPrefix::Name(name)) = KeyPrefix::of(&self.namespace, kv.key()) {
-                places.entry(name).or_default().push(Place::new(Waiter::from(kv)));
+                places.entry(name).or_default().push(Place::of(kv));
             }
         }
         places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places))

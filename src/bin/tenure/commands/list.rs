@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::args::Common;
 use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::Model;
-use crate::cluster::queues::Place;
+use crate::cluster::queues::{Place, Queue};
 use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
@@ -22,7 +22,9 @@ const LONG_TTL_THRESHOLD: Duration = Duration::from_secs(3_600);
 pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;
     let mut model = Model::new(&reader.namespace, Instant::now());
-    model.read(reader.all(scope).await?);
+    let mut snapshot = reader.all(scope).await?;
+    snapshot.queues.retain(Queue::is_one);
+    model.read(snapshot);
     let mut table = Table::new(["NAME", "KIND", "HOLDERS", "WAITING", "HELD BY"]);
     for listed in model.listed() {
         let by = listed.held_by(&model.sessions, usize::MAX);

@@ -79,9 +79,8 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
                 periods.reset();
             }
             _ = asks.tick() => {
-                let holders = live.model.names().flat_map(|name| name.queue.holders());
-                let leases: Vec<i64> = holders.map(|holder| holder.waiter.lease()).collect();
-                live.ask(leases);
+                live.ask_for_holders();
+                asks.reset();
             }
             Some(question) = asked.recv() => answer(question, &live),
             () = live.hear() => {}

@@ -25,7 +25,7 @@ use super::list::object;
 use super::session::interruptible;
 use crate::args::{Common, Top};
 use crate::cluster::live::Live;
-use crate::cluster::live::model::Name;
+use crate::cluster::live::listed::Name;
 use crate::failure::{Exit, Failure, USAGE};
 use crate::output::Output;
 use crate::printable::masked;
@@ -94,7 +94,7 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
                 None => return Ok(Exit::SUCCESS),
             },
             _ = ticks.tick() => {
-                live.ask(wanted.iter().copied());
+                live.ask(&wanted);
                 changed || drawn.elapsed() >= LONGEST_DRAW_INTERVAL
             }
             () = live.hear() => {
@@ -109,6 +109,8 @@ async fn show(mut live: Live, prefix: &str, mut signals: Signals) -> Result<Exit
             live.tick();
             let now = Now { wall: SystemTime::now(), instant: drawn, away: live.away.as_ref() };
             terminal.0.draw(|frame| wanted = screen.draw(frame, &live.model, &mut view, &now))?;
+            // However long that took, etcd is heard before the next time.
+            ticks.reset();
         }
     }
 }
@@ -130,9 +132,8 @@ async fn print(mut live: Live, count: Option<u64>, output: Output) -> Result<Exi
                 left = left.map(|left| left - 1);
             }
             _ = asks.tick() => {
-                let holders: Vec<_> = live.model.names().flat_map(|name| name.queue.holders()).collect();
-                let leases: Vec<_> = holders.iter().map(|place| place.waiter.lease()).collect();
-                live.ask(leases);
+                live.ask_for_holders();
+                asks.reset();
             }
             () = live.hear() => {}
         }

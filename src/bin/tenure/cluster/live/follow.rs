@@ -6,6 +6,7 @@ use tenure::etcd_client::{Error, Event, WatchResponse, WatchStream};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::queues::Queue;
 use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
@@ -26,6 +27,8 @@ pub(crate) enum News {
     Changed(Vec<Event>),
     /// etcd cannot be reached, and why.
     Away(String),
+    /// Names with their queues, for the values; `None` if one could not be read.
+    Values(Vec<(String, Option<Queue>)>),
     /// For each lease: how long it was granted for, and what remains; `None` if that cannot be seen.
     Leases(Vec<(i64, Option<(Duration, Duration)>)>),
 }

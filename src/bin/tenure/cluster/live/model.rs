@@ -1,20 +1,26 @@
 //! The model: names, their queues, and the number of hand-offs. Plain data: changes and the time are arguments.
+//!
+//! 1. What the model shows of a queue follows from the keys that exist, and not from the order of the changes.
+//! 2. The keys of a directory are among the names if it is a queue, and otherwise among the [`Others`].
+//! 3. Those have no values. So if a directory becomes a queue, the model asks for its values.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::mem;
 use std::time::{Duration, Instant};
 
-use tenure::Waiter;
 use tenure::etcd_client::{Event, EventType, KeyValue};
 
-use crate::cluster::jobs::{JOB, JobReport, Jobs};
-use crate::cluster::pools::{POOL, PoolPart, Pools};
-use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
+use super::listed::{Listed, Name};
+use super::others::Others;
+use crate::cluster::jobs::{JobReport, Jobs};
+use crate::cluster::pools::Pools;
+use crate::cluster::queues::{KeyPrefix, MAX_HANDWRITTEN_KEYS, PARTITION, Place, Queue};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 use crate::numbered::numbered;
+use crate::options::Scope;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
 pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(5);
@@ -27,9 +33,13 @@ const LEASE_RETENTION: Duration = Duration::from_secs(600);
 
 pub(crate) struct Model {
     namespace: String,
-    /// Every key counts as an entry of a queue.
-    pub(crate) is_all_queues: bool,
+    pub(crate) scope: Scope,
     names: BTreeMap<String, Name>,
+    others: Others,
+    /// The queues whose values have to be read.
+    unread: BTreeSet<String>,
+    /// The names whose holders have to be found again.
+    touched: BTreeSet<String>,
     pools: Pools,
     pub(crate) sessions: Sessions,
     pub(crate) jobs: Jobs,
@@ -39,115 +49,7 @@ pub(crate) struct Model {
     pub(crate) handoffs: u64,
     /// When counting began.
     begun: Instant,
-    now: Instant,
-}
-
-#[derive(Default)]
-pub(crate) struct Name {
-    pub(crate) queue: Queue,
-    /// The kind of the first entry. It is kept when the queue becomes empty.
-    pub(crate) kind: &'static str,
-    /// How many holds began since the name is followed.
-    pub(crate) total: u64,
-    /// When holds began, of the last [`RATE_WINDOW`].
-    handoffs: VecDeque<Instant>,
-}
-
-impl Name {
-    /// How many in the last [`RATE_WINDOW`].
-    pub(crate) fn handoffs(&self) -> usize {
-        self.handoffs.len()
-    }
-
-    /// Updates the holders after a change. Returns how many are new.
-    fn settle(&mut self, pools: &Pools) -> usize {
-        if let Some((_, part)) = pools.of(&self.queue.name) {
-            self.queue.join(part);
-        }
-        self.kind = self.queue.places().first().map_or(self.kind, Place::kind);
-        self.queue.settle()
-    }
-}
-
-/// One line of a list: a name, a job, all partitions of one, or a pool with its numbers and waiters.
-pub(crate) struct Listed<'a> {
-    /// For partitions, `NAME/*`.
-    pub(crate) name: Cow<'a, str>,
-    names: Vec<&'a Name>,
-    /// For a pool: the count that was stated last.
-    count: Option<u32>,
-    /// A job has a line also while nobody runs it.
-    pub(crate) job: Option<JobReport>,
-}
-
-impl<'a> Listed<'a> {
-    pub(crate) fn kind(&self) -> &'static str {
-        match (&self.job, self.count) {
-            (Some(_), _) => JOB,
-            (None, Some(_)) => POOL,
-            (None, None) => self.names[0].kind,
-        }
-    }
-
-    /// Says how full a pool is. If its replicas state different counts, the largest one counts.
-    pub(crate) fn occupancy(&self) -> Option<String> {
-        let last = self.count?;
-        let count = self.places().filter_map(|place| Some(place.pool?.count)).max().unwrap_or(last);
-        let taken = self.names.iter().filter(|name| name.queue.name != self.name && name.queue.holding() > 0).count();
-        Some(match self.waiting() {
-            0 => format!("{taken} of {count} taken"),
-            1 => format!("{taken} of {count} taken, 1 waits"),
-            waiting => format!("{taken} of {count} taken, {waiting} wait"),
-        })
-    }
-
-    /// Says who holds, by at most `most` identities, and how full a pool is or what became of a job.
-    pub(crate) fn held_by(&self, sessions: &'a Sessions, most: usize) -> String {
-        let identities = self.identities(sessions).take(most).collect::<Vec<_>>().join(" ");
-        match self.job.as_ref().map(JobReport::headline).or_else(|| self.occupancy()) {
-            Some(state) if identities.is_empty() => state,
-            Some(state) => format!("{state}: {identities}"),
-            None => identities,
-        }
-    }
-
-    pub(crate) fn places(&self) -> impl Iterator<Item = &'a Place> {
-        self.names.iter().flat_map(|name| name.queue.places())
-    }
-
-    /// Returns the entries without a lease. Other data below a name that was a queue a moment ago does not count.
-    pub(crate) fn without_lease(&self) -> impl Iterator<Item = &'a Place> {
-        let queues = self.names.iter().map(|name| &name.queue).filter(|queue| queue.is_one());
-        queues.flat_map(Queue::places).filter(|place| place.waiter.lease() == 0)
-    }
-
-    pub(crate) fn holders(&self) -> impl Iterator<Item = &'a Place> {
-        self.names.iter().flat_map(|name| name.queue.holders())
-    }
-
-    /// Who holds, each once.
-    pub(crate) fn identities(&self, sessions: &'a Sessions) -> impl Iterator<Item = &'a str> {
-        let mut seen = HashSet::new();
-        self.holders().map(|holder| sessions.label(holder)).filter(move |identity| seen.insert(*identity))
-    }
-
-    pub(crate) fn holding(&self) -> usize {
-        self.names.iter().map(|name| name.queue.holding()).sum()
-    }
-
-    pub(crate) fn waiting(&self) -> usize {
-        self.names.iter().map(|name| name.queue.waiting()).sum()
-    }
-
-    /// How many hand-offs there were in the last [`RATE_WINDOW`].
-    pub(crate) fn handoffs(&self) -> usize {
-        self.names.iter().map(|name| name.handoffs()).sum()
-    }
-
-    /// How many holds began since the names are followed.
-    pub(crate) fn total(&self) -> u64 {
-        self.names.iter().map(|name| name.total).sum()
-    }
+    pub(super) now: Instant,
 }
 
 struct Lease {
@@ -159,8 +61,11 @@ impl Model {
     pub(crate) fn new(namespace: &str, now: Instant) -> Self {
         Self {
             namespace: namespace.to_owned(),
-            is_all_queues: false,
+            scope: Scope::default(),
             names: BTreeMap::new(),
+            others: Others::default(),
+            unread: BTreeSet::new(),
+            touched: BTreeSet::new(),
             pools: Pools::default(),
             sessions: Sessions::default(),
             jobs: Jobs::default(),
@@ -177,18 +82,27 @@ impl Model {
         self.sessions = snapshot.sessions;
         self.jobs = snapshot.jobs;
         self.revision = snapshot.revision;
-        for name in self.names.values_mut() {
-            name.queue = Queue::new(std::mem::take(&mut name.queue.name), Vec::new());
-        }
+        self.others = Others::default();
+        self.unread.clear();
         self.pools = Pools::default();
-        for queue in &snapshot.queues {
-            for part in queue.places().iter().filter_map(|place| place.pool) {
-                self.pools.learn(&queue.name, part);
-            }
+        for name in self.names.values_mut() {
+            name.queue.clear();
         }
-        for queue in snapshot.queues {
+        for mut queue in snapshot.queues {
+            if !queue.is_one() {
+                for place in queue.clear() {
+                    self.others.put(&queue.name, place);
+                }
+                continue;
+            }
+            for place in queue.places() {
+                self.tell_pool(&queue.name, place, Pools::learn);
+            }
             let name = self.names.entry(queue.name.clone()).or_default();
             name.queue = queue;
+        }
+        self.touched.clear();
+        for name in self.names.values_mut() {
             name.settle(&self.pools);
         }
     }
@@ -197,64 +111,128 @@ impl Model {
     pub(crate) fn apply(&mut self, events: &[Event]) {
         let revision = |event: &Event| event.kv().map(KeyValue::mod_revision);
         for events in events.chunk_by(|one, next| revision(one) == revision(next)) {
-            let mut touched = BTreeSet::new();
             for event in events {
-                if let Some(name) = self.take(event) {
-                    touched.insert(name);
-                }
+                self.take(event);
             }
-            for name in touched {
-                if let Some(name) = self.names.get_mut(&name) {
-                    let new = name.settle(&self.pools);
-                    name.handoffs.extend(std::iter::repeat_n(self.now, new));
-                    name.total += new as u64;
-                    self.handoffs += new as u64;
-                }
-            }
+            self.settle();
         }
     }
 
-    /// Returns the name whose queue has changed.
-    fn take(&mut self, event: &Event) -> Option<String> {
-        let kv = event.kv()?;
+    fn take(&mut self, event: &Event) {
+        let Some(kv) = event.kv() else { return };
         self.revision = self.revision.max(kv.mod_revision());
-        let key = kv.key_str().ok()?;
-        match (KeyPrefix::of(&self.namespace, kv.key())?, event.event_type()) {
-            (KeyPrefix::Sessions(_), EventType::Put) => {
+        match (KeyPrefix::of(&self.namespace, kv.key()), event.event_type()) {
+            (Some(KeyPrefix::Sessions(_)), EventType::Put) => {
                 self.sessions.put(kv);
                 self.jobs.put(kv);
             }
-            (KeyPrefix::Sessions(_), EventType::Delete) => {
-                self.sessions.remove(key);
+            (Some(KeyPrefix::Sessions(_)), EventType::Delete) => {
+                self.sessions.remove(&String::from_utf8_lossy(kv.key()));
                 self.jobs.remove(kv);
             }
-            (KeyPrefix::Name(name), EventType::Put) => {
-                let place = Place::new(Waiter::from(kv));
-                if let Some(part) = place.pool {
-                    self.learn_pool(name, part);
-                }
-                let entry = self.names.entry(name.to_owned()).or_default();
-                if entry.queue.name.is_empty() {
-                    name.clone_into(&mut entry.queue.name);
-                }
-                entry.queue.is_declared = self.is_all_queues;
-                entry.queue.put(place);
-                return Some(name.to_owned());
-            }
-            (KeyPrefix::Name(name), EventType::Delete) => {
-                self.names.get_mut(name)?.queue.remove(key, kv.mod_revision());
-                return Some(name.to_owned());
-            }
+            (Some(KeyPrefix::Name(name)), EventType::Put) if self.scope.has(name) => self.put(name, Place::of(kv)),
+            (Some(KeyPrefix::Name(name)), EventType::Delete) => self.remove(name, kv),
+            _ => {}
         }
-        None
     }
 
-    /// Notes what an entry of the queue `name` states. Keys of earlier releases may be in a new pool already.
-    fn learn_pool(&mut self, name: &str, part: PoolPart) {
-        let Some(pool) = self.pools.learn(name, part) else { return };
-        for (_, known) in self.names.range_mut(around(pool)).filter(|(name, _)| is_of_pool(name, pool)) {
-            known.settle(&self.pools);
+    fn put(&mut self, name: &str, place: Place) {
+        if !place.stands && self.stays_other_data(name) {
+            return self.others.put(name, place);
         }
+        self.tell_pool(name, &place, Pools::learn);
+        let outdated = self.touch(name).put(place);
+        if let Some(outdated) = outdated {
+            self.tell_pool(name, &outdated, Pools::forget);
+        }
+    }
+
+    fn remove(&mut self, name: &str, kv: &KeyValue) {
+        if self.stays_other_data(name) {
+            self.others.remove(name, kv.key());
+            return;
+        }
+        let gone = self.touch(name).remove(kv.key(), kv.mod_revision());
+        if let Some(gone) = gone {
+            self.tell_pool(name, &gone, Pools::forget);
+        }
+    }
+
+    /// Returns whether a directory is no queue, and has too many keys to look like one after a change.
+    fn stays_other_data(&self, name: &str) -> bool {
+        self.others.keys(name).nth(MAX_HANDWRITTEN_KEYS + 1).is_some()
+    }
+
+    /// Returns all keys of a directory as a queue. [`settle`](Self::settle) finds out whether it is one.
+    fn touch(&mut self, name: &str) -> &mut Queue {
+        self.touched.insert(name.to_owned());
+        let known = self.names.entry(name.to_owned()).or_default();
+        if known.is_idle() {
+            known.queue = Queue::new(name.to_owned(), self.others.take(name));
+            known.queue.is_declared = self.scope.all;
+            if !known.is_idle() {
+                self.unread.insert(name.to_owned());
+            }
+        }
+        &mut known.queue
+    }
+
+    /// Lets the pools learn or forget what an entry of the queue `name` states. That may concern all names of its pool,
+    /// because the keys of earlier releases state nothing.
+    fn tell_pool(&mut self, name: &str, place: &Place, tell: fn(&mut Pools, &str, i64, u32)) {
+        let Some(part) = place.stated_pool() else { return };
+        let Some(pool) = part.pool(name) else { return };
+        let before = self.pools.count(pool);
+        tell(&mut self.pools, pool, place.waiter.token().into(), part.count);
+        if self.pools.count(pool) != before {
+            // `:` follows the digits.
+            let numbers = self.names.range(format!("{pool}/0")..format!("{pool}/:")).map(|(name, _)| name);
+            self.touched.extend(numbers.filter(|name| numbered(name).is_some_and(|(of, _)| of == pool)).cloned());
+            self.touched.insert(pool.to_owned());
+        }
+    }
+
+    /// Finds the holders of the names that have changed, and moves what is no queue to the others.
+    fn settle(&mut self) {
+        for name in mem::take(&mut self.touched) {
+            let Some(known) = self.names.get_mut(&name) else { continue };
+            if !known.queue.is_one() {
+                self.unread.remove(&name);
+                for place in known.queue.clear() {
+                    self.others.put(&name, place);
+                }
+            }
+            let new = known.settle(&self.pools);
+            known.handoffs.extend(std::iter::repeat_n(self.now, new));
+            known.total += new as u64;
+            self.handoffs += new as u64;
+            if !known.is_shown() {
+                self.names.remove(&name);
+            }
+        }
+    }
+
+    /// Returns the queues whose values the caller has to read, and to pass to [`fill`](Self::fill).
+    pub(super) fn take_unread(&mut self) -> BTreeSet<String> {
+        mem::take(&mut self.unread)
+    }
+
+    /// Adds the values that a queue lacks. `None` means that they could not be read.
+    pub(super) fn fill(&mut self, name: String, read: Option<Queue>) {
+        // It has been other data since the read began, so a newer value may be forgotten.
+        if self.unread.contains(&name) || self.queue(&name).is_empty() {
+            return;
+        }
+        let Some(mut read) = read else {
+            self.unread.insert(name);
+            return;
+        };
+        for place in read.clear() {
+            if self.names[&name].queue.lacks_value_of(&place) {
+                self.put(&name, place);
+            }
+        }
+        self.settle();
     }
 
     /// Sets the time, and forgets what is too old.
@@ -264,20 +242,19 @@ impl Model {
             while name.handoffs.front().is_some_and(|at| now.duration_since(*at) > RATE_WINDOW) {
                 name.handoffs.pop_front();
             }
-            !name.queue.places().is_empty() || !name.handoffs.is_empty()
+            name.is_shown()
         });
-        self.pools.retain(|pool| self.names.range(around(pool)).any(|(name, _)| is_of_pool(name, pool)));
         self.leases.retain(|_, lease| now.duration_since(lease.asked) < LEASE_RETENTION);
     }
 
     /// Returns the names that have entries, or had some a moment ago.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.names.values().filter(|name| name.queue.is_one() || !name.handoffs.is_empty())
+        self.names.values().filter(|name| name.is_shown())
     }
 
     /// Returns the queue of a name. It is empty if no queue has this name, also if there are other keys below it.
     pub(crate) fn queue(&self, name: &str) -> &[Place] {
-        self.names.get(name).filter(|name| name.queue.is_one()).map_or(&[], |name| name.queue.places())
+        self.names.get(name).map_or(&[], |name| name.queue.places())
     }
 
     /// Returns the entries of a name: its queue, or who has the numbers of a pool and who waits for one.
@@ -290,7 +267,7 @@ impl Model {
 
     /// Returns the line of the pool `name`, if it is one.
     pub(crate) fn pool(&self, name: &str) -> Option<Listed<'_>> {
-        self.pools.of(name).filter(|(pool, _)| *pool == name)?;
+        self.pools.count(name)?;
         self.listed().into_iter().find(|listed| listed.name == name)
     }
 
@@ -304,7 +281,7 @@ impl Model {
         for name in self.names() {
             let line = match name.queue.name.rsplit_once('/') {
                 Some((group, _)) if name.kind == PARTITION => format!("{group}/*").into(),
-                _ => match self.pools.of(&name.queue.name) {
+                _ => match &name.pool {
                     Some((pool, _)) if name.kind == "mutex" => pool.into(),
                     _ => name.queue.name.as_str().into(),
                 },
@@ -314,13 +291,11 @@ impl Model {
         for job in self.jobs.names() {
             lines.entry(job.into()).or_default();
         }
-        let in_order = |(line, mut names): (Cow<'a, str>, Vec<&'a Name>)| {
-            // Number 2 comes before number 10, and the waiters of a pool come last.
-            names.sort_by_key(|name| (name.queue.name == line, name.queue.name.len()));
-            let count = self.pools.of(&line).filter(|(pool, _)| *pool == line).map(|(_, part)| part.count);
-            Listed { job: self.job(&line), name: line, names, count }
+        let listed = |(line, names): (Cow<'a, str>, _)| {
+            let job = self.job(&line);
+            Listed::new(line, names, job)
         };
-        lines.into_iter().map(in_order).collect()
+        lines.into_iter().map(listed).collect()
     }
 
     /// Converts a number of hand-offs in the last [`RATE_WINDOW`] to hand-offs per second.
@@ -352,15 +327,6 @@ impl Model {
     pub(crate) fn learn(&mut self, lease: i64, answer: Option<(Duration, Duration)>) {
         self.leases.insert(lease, Lease { asked: self.now, answer });
     }
-}
-
-/// Returns a range of names that has `pool` and all names below it. `0` follows `/`.
-fn around(pool: &str) -> Range<String> {
-    pool.to_owned()..format!("{pool}0")
-}
-
-fn is_of_pool(name: &str, pool: &str) -> bool {
-    name == pool || numbered(name).is_some_and(|(of, _)| of == pool)
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::{Serialize, Serializer};
 
 use crate::cluster::jobs::JobReport;
-use crate::cluster::live::model::{Listed, Model};
+use crate::cluster::live::listed::Listed;
+use crate::cluster::live::model::Model;
 use crate::cluster::pools::POOL;
 use crate::cluster::queues::{PARTITION, Place};
 

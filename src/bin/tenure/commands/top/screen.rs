@@ -10,7 +10,8 @@ use ratatui::text::{Line, Span};
 use super::cells::{Grid, draw_line};
 use super::view::{Sort, View};
 use crate::cluster::jobs::JobReport;
-use crate::cluster::live::model::{Listed, Model};
+use crate::cluster::live::listed::Listed;
+use crate::cluster::live::model::Model;
 use crate::cluster::queues::Place;
 use crate::printable::printable;
 

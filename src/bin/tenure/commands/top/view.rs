@@ -5,7 +5,8 @@ use std::ops::{ControlFlow, Range};
 
 use crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
-use crate::cluster::live::model::{Listed, Model};
+use crate::cluster::live::listed::Listed;
+use crate::cluster::live::model::Model;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Sort {

@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use tenure::Waiter;
 use tenure::etcd_client::proto::{PbEvent, PbKeyValue};
 
 use super::*;
@@ -245,4 +246,54 @@ fn a_holder_that_has_left_the_group_is_not_mistaken_for_the_next() {
         { "partition": 1, "holder": "two", "token": 9, "next": null, "value": "" },
     ]);
     assert_eq!(shares, expected);
+}
+
+/// A key of other data, with a lease.
+fn data(key: &str, value: &str, revision: i64) -> Event {
+    Event(PbEvent { r#type: 0, kv: Some(PbKeyValue { lease: 7, ..kv(key, value, revision, revision) }), prev_kv: None })
+}
+
+/// Whatever happens at intervals walks through the names, and a change walks through the queue of its name.
+#[test]
+fn other_data_is_in_no_name_however_it_is_laid_out() {
+    let mut model = model();
+    for n in 1..=100 {
+        model.apply(&[put(&format!("wide/item{n}"), "x", 2 * n), put(&format!("deep/{n}/item"), "x", 2 * n + 1)]);
+    }
+    model.apply(&[gone("wide/item1", 300)]);
+    assert!(model.names.is_empty() && model.unread.is_empty());
+    assert_eq!(model.others.keys("wide").count(), 99);
+}
+
+#[test]
+fn a_value_is_kept_only_while_it_is_shown() {
+    let has_value = |model: &Model| {
+        let queues: Vec<_> = model.names.values().map(|name| &name.queue).collect();
+        format!("{queues:?} {:?}", model.others).contains("115, 51, 99, 114, 101, 116")
+    };
+    let mut model = model();
+    model.apply(&[put("a/password", "s3cret", 5), data("a/token", "s3cret", 6)]);
+    assert!(!has_value(&model));
+    model.apply(&[put("a/1-0", "", 7), put("a/password", "s3cret", 8)]);
+    assert!(!has_value(&model));
+    model.apply(&[data("a/token", "s3cret", 9)]);
+    assert!(has_value(&model));
+    model.apply(&[gone("a/1-0", 10)]);
+    assert!(!has_value(&model));
+}
+
+#[test]
+fn a_read_of_values_takes_no_newer_value_back() {
+    let read = |value| Some(Queue::new("a".into(), vec![Place::of(data("a/x", value, 5).kv().unwrap())]));
+    let mut model = model();
+    model.apply(&[data("a/x", "old", 5), put("a/1-0", "", 6)]);
+    assert_eq!(model.take_unread().len(), 1);
+    model.apply(&[gone("a/1-0", 7), data("a/x", "new", 5), put("a/1-0", "", 9)]);
+    model.fill("a".into(), read("old"));
+    for answer in [None, read("new")] {
+        assert_eq!(model.take_unread().len(), 1);
+        model.fill("a".into(), answer);
+    }
+    model.fill("a".into(), read("old"));
+    assert_eq!(model.queue("a")[0].value.as_deref(), Some("new"));
 }
