@@ -212,6 +212,8 @@ fn flaw(name: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -290,5 +292,31 @@ mod tests {
     #[test]
     fn a_key_says_its_lane_its_lease_and_its_number() {
         assert_eq!(&*Name::new("", "a").unwrap().key("r-", 31, 10), b"a/r-1f-a");
+    }
+
+    proptest! {
+        #[test]
+        fn a_key_is_in_its_own_queue_only_and_tells_its_parts(
+            namespace in "(|/|a/|東/)",
+            names in prop::array::uniform2("[a0/東]{1,3}"),
+            lane in "(r-)?",
+            lease in 1 << 32..i64::MAX,
+            number: u64,
+        ) {
+            let [one, other] = names.each_ref().map(|name| Name::new(&namespace, name).unwrap());
+            let key = one.key(&lane, lease, number);
+            let is_in = |name: &Name| key.starts_with(name.prefix().as_bytes()) && name.is_direct(&key);
+            prop_assert!(is_in(&one) && *key < *one.end() && key.starts_with(&one.own(&lane, lease)));
+            prop_assert_eq!(is_in(&other), names[0] == names[1]);
+            prop_assert_eq!(one.namespace(), namespace);
+            prop_assert_eq!(number_of(str::from_utf8(&key[one.prefix().len()..])?, lease), Some(number));
+            prop_assert_eq!(crate::owner::lease_from_parts(&key, b"", 0), lease);
+        }
+
+        #[test]
+        fn only_the_lock_of_a_number_counts_for_it(lock in "[01+/]{1,3}", tail in "[a0\u{fffd}]{0,2}") {
+            let number = (0..1_000).find(|number| number.to_string() == lock);
+            prop_assert_eq!(Name::new("", "a")?.number_below(format!("a/{lock}/{tail}").as_bytes()), number);
+        }
     }
 }

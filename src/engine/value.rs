@@ -111,6 +111,8 @@ impl<'a> Value<'a> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -122,5 +124,24 @@ mod tests {
         assert_eq!(seal(&Value::new("a", Rule::MUTEX).to_bytes()), None);
         let broken = String::from_utf8(value).unwrap().replace("[::1]", "nowhere");
         assert_eq!(seal(broken.as_bytes()), None);
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_written_is_read(
+            identity in "(?s).{0,12}",
+            rest: Vec<u8>,
+            (since, member, count, number) in any::<(Option<u64>, Option<u64>, u32, Option<u32>)>(),
+            weight in 1..=u32::MAX,
+            (ip, port, hash) in any::<(std::net::IpAddr, u16, [u8; 32])>(),
+        ) {
+            let seal = DirectSeal { address: SocketAddr::new(ip, port), hash };
+            let value = Value::new(&identity, Rule::semaphore(u32::MAX, weight)).with_seal(&seal);
+            let value = Value { since, member, pool: Some(InPool { count, number }), ..value };
+            let bytes = [&value.to_bytes()[..], b"\n", &rest].concat();
+            let read = Value::parse(&bytes).unwrap();
+            prop_assert_eq!((&read, Value::rest(&bytes)), (&value, &*rest));
+            prop_assert_eq!(read.into_seal(), Some(Arc::new(seal)));
+        }
     }
 }

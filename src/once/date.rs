@@ -65,3 +65,34 @@ impl fmt::Display for Date {
         humantime::format_rfc3339((*self).into()).fmt(f)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn date() -> impl Strategy<Value = Date> {
+        let nanos = prop_oneof![Just(0), 0..1_000_000_000u32];
+        (0..2 * LATEST_DATE.as_secs(), nanos)
+            .prop_map(|(seconds, nanos)| Date::EARLIEST.plus(Duration::new(seconds, nanos)))
+    }
+
+    proptest! {
+        #[test]
+        fn a_date_is_read_back_and_its_text_keeps_its_order(one in date(), other in date()) {
+            prop_assert_eq!(Date::of_slot(&one.to_string()), Some(one));
+            let order = one.to_string()[..19].cmp(&other.to_string()[..19]);
+            prop_assert_eq!(order, one.unix_time().cmp(&other.unix_time()));
+        }
+
+        #[test]
+        fn whatever_is_read_can_be_written(
+            text in r"(1969|1970|2028|9999)-(02|12)-(29|31)T23:59:(59|60)(\.[0-9]{0,10})?(Z|\+00:00|é)",
+        ) {
+            if let Some(date) = Date::of_slot(&text) {
+                prop_assert_eq!(Date::try_from(date.to_string()), Ok(date));
+            }
+        }
+    }
+}

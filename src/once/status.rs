@@ -267,3 +267,52 @@ fn bounded(text: &str) -> String {
     let end = (0..=MAX_TEXT).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
     text[..end].to_owned()
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000;
+
+    /// The only try of a job that is due every second, on a replica whose clock shows `second`.
+    fn run(status: &mut JobStatus, second: u64, error: Option<&str>) {
+        let due = SystemTime::UNIX_EPOCH + Duration::from_secs(second);
+        let window = Window { due, next: Some(due + Duration::from_secs(1)) };
+        let token = FencingToken(status.last_try().map_or(1, |last| last.token + 1));
+        let begun = JobTry::new(&window.slot(), "replica", token, due.into());
+        status.begin(&begun, Some(window));
+        status.end(&begun.ending(due.into(), error));
+        if error.is_some() {
+            status.give_up(window);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_status_is_read_back(errors in prop::collection::vec(prop::option::of("(?s).{0,6}|x{495}東{3}"), 0..4)) {
+            let mut status = JobStatus::EMPTY;
+            for (second, error) in (NOW..).zip(&errors) {
+                run(&mut status, second, error.as_deref());
+            }
+            prop_assert_eq!(JobStatus::parse(&serde_json::to_vec(&status)?), Some(status));
+        }
+
+        #[test]
+        fn a_success_forgets_what_a_wrong_clock_gave_up(ahead in 62..1u64 << 32, shift in 0..32u32) {
+            let mut status = JobStatus::EMPTY;
+            run(&mut status, NOW + (ahead >> shift).max(62), Some("the certificate has expired"));
+            run(&mut status, NOW + 1, None);
+            prop_assert_eq!(status.given_up, None);
+        }
+
+        #[test]
+        fn a_success_of_a_clock_that_is_seconds_behind_forgets_no_lost_slot(behind in 1..=60u64) {
+            let mut status = JobStatus::EMPTY;
+            run(&mut status, NOW, Some("the disk is full"));
+            run(&mut status, NOW - behind, None);
+            prop_assert!(status.given_up > status.done().and_then(Date::of_slot));
+        }
+    }
+}

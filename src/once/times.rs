@@ -115,6 +115,8 @@ pub(super) fn between(earlier: SystemTime, later: SystemTime) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn time(text: &str) -> SystemTime {
@@ -142,5 +144,18 @@ mod tests {
         assert_eq!(window(second(39)), Some(Window { due: second(30), next: Some(second(40)) }));
         assert_eq!(window(second(39) + LAST_SLOT_WINDOW), Some(Window { due: second(40), next: None }));
         assert_eq!(window(second(40) + LAST_SLOT_WINDOW), None);
+    }
+
+    proptest! {
+        #[test]
+        fn a_slot_has_now_in_it_and_a_name_of_its_own(period in 1_000_000..1u64 << 61, shift in 0..40u32, now: u64) {
+            let times = Times::every(Duration::from_nanos(period >> shift).max(MIN_PERIOD))?;
+            let now = UNIX_EPOCH + Duration::from_nanos(now);
+            let window = times.window(now).unwrap();
+            let next = window.next.unwrap();
+            prop_assert!((window.due..next).contains(&now));
+            prop_assert_eq!(times.window(next - Duration::from_nanos(1)), Some(window));
+            prop_assert_eq!(time(&window.slot()), window.due);
+        }
     }
 }

@@ -194,6 +194,8 @@ fn rule(waiter: &Waiter) -> Rule {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::engine::value::Value;
     use etcd_client::KeyValue;
@@ -243,5 +245,30 @@ mod tests {
         assert_eq!(hold(&[("1-0", of_all(1 << 31)), ("2-0", of_all(1 << 31))]), [0]);
         assert_eq!(hold(&[("1-0", of_all(u32::MAX - 1)), ("2-0", of_all(1)), ("3-0", of_all(1))]), [0, 1]);
         assert_eq!(hold(&[("r-1-0", None), ("2-0", of_all(1))]), [0]);
+    }
+
+    proptest! {
+        #[test]
+        fn other_data_without_a_lease_is_no_identity(
+            value in r#" ?(\["s3cret"(,"mutex")?\]|\{"identity":"s3cret"\}|"s3cret")"#,
+        ) {
+            let kv = PbKeyValue { key: "q/1".into(), value: value.into(), ..PbKeyValue::default() };
+            let waiter = Waiter::from(&KeyValue(kv));
+            prop_assert_eq!((waiter.identity(), waiter.kind()), ("1", None));
+        }
+
+        #[test]
+        fn any_date_of_an_entry_has_a_text(since: u64, shift in 0..64u32) {
+            let value = Value { since: Some(since >> shift), ..Value::new("x", Rule::MUTEX) }.to_bytes();
+            if let Some(date) = Waiter::from(&KeyValue(PbKeyValue { value, ..PbKeyValue::default() })).since() {
+                prop_assert_eq!(humantime::parse_rfc3339(&humantime::format_rfc3339(date).to_string()), Ok(date));
+            }
+        }
+
+        #[test]
+        fn a_reader_holds_unless_a_key_in_a_lane_that_it_waits_for_is_older(other in "[0-9a-z-]{1,3}") {
+            let is_in_the_way = Rule::READ.waits_for().contains(&Lane::of(other.as_bytes()));
+            prop_assert_eq!(hold(&[(&other, None), ("r-1-0", None)]).contains(&1), !is_in_the_way);
+        }
     }
 }

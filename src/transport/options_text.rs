@@ -65,6 +65,8 @@ fn duration(text: &str) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use std::fs;
 
     use etcd_client::{Certificate, TlsOptions};
@@ -121,5 +123,24 @@ mod tests {
         assert_eq!((text.keep_alive(), text.timeout(), text.timeout()), (None, None, None));
         let log = fs::read_to_string(path).unwrap();
         assert!(log.lines().count() == 1 && log.contains("`timeout`"), "{log}");
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_set_is_read_whatever_the_user_is_called(
+            user in prop::option::of(prop::array::uniform2(r#"(["\\{}, ]|timeout: Some\(7s\)|user: None){0,6}"#)),
+            [timeout, interval, limit] in prop::array::uniform3((0..100_000_000u64).prop_map(Duration::from_millis)),
+        ) {
+            let mut options = ConnectOptions::new().with_timeout(timeout).with_keep_alive(interval, limit);
+            if let Some([name, password]) = &user {
+                options = options.with_user(name, password);
+            }
+            let text = OptionsText::of(&options);
+            let (read_interval, read_limit) = text.keep_alive().unwrap();
+            for (read, set) in [(text.timeout().unwrap(), timeout), (read_interval, interval), (read_limit, limit)] {
+                prop_assert!(read.abs_diff(set) < Duration::from_micros(1), "{read:?} for {set:?}");
+            }
+            prop_assert_eq!(has_user(&options), user.is_some());
+        }
     }
 }

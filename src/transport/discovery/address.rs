@@ -87,6 +87,8 @@ fn is_port(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -110,6 +112,34 @@ mod tests {
         ] {
             let said = check(&[endpoint.to_owned()]).unwrap_err();
             assert!(said.starts_with(&format!("{endpoint:?}: ")) && said.contains(says), "{said}");
+        }
+    }
+
+    proptest! {
+        /// The command splits twice.
+        #[test]
+        fn splitting_again_changes_nothing(list in r#"([ ,"']|HTTPS://|a|:1|\[::1\]|/|u:p@){0,8}"#) {
+            let once: Vec<_> = split(&list).collect();
+            prop_assert_eq!(split(&once.join(",")).collect::<Vec<_>>(), once);
+        }
+
+        #[test]
+        fn an_endpoint_keeps_its_host_and_port(
+            scheme in "(https?://)?",
+            user in "(name(:[a1@]{0,3})?@)?",
+            host in r"a\.b|127\.0\.0\.1|\[::1\]",
+            port: u16,
+        ) {
+            let typed = format!("{scheme}{user}{host}:{port}");
+            prop_assert_eq!(flaw(&typed), None);
+            prop_assert_eq!(without_user(&typed), format!("{scheme}{host}:{port}"));
+        }
+
+        #[test]
+        fn no_part_of_a_password_is_shown(scheme in "(https://|tcp://)?", password in "[§1,;:/@#? ]{0,8}") {
+            let endpoints: Vec<_> = split(&format!("{scheme}name:{password}@host:2379,other:2379")).collect();
+            let said = format!("{} {:?}", masked(&endpoints), check(&endpoints));
+            prop_assert!(!said.contains('§') && said.contains("***@host:2379, other:2379"), "{said}");
         }
     }
 }
