@@ -7,6 +7,7 @@ use super::cli::{code, json_of, output};
 use super::fleet::{first_note, forget_all};
 use super::shown::{is_served, rows, serve};
 use crate::common::command::{Running, tenure};
+use crate::common::mesh::Mesh;
 use crate::common::{TestResult, World, equals, get, on_etcd, until};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
@@ -213,4 +214,22 @@ async fn a_quiet_job_keeps_its_slot_for_a_month_and_prints_nothing() -> TestResu
         forget_all(world).await
     })
     .await
+}
+
+#[tokio::test]
+async fn lists_read_no_records_of_jobs() -> TestResult {
+    let world = World::start().await?;
+    let proxy = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let endpoints = format!("--endpoints={}", proxy.endpoint);
+    let was_read = |key: &str| {
+        proxy
+            .ranges()
+            .iter()
+            .any(|read| *read.start <= *key.as_bytes() && (*key.as_bytes() < *read.end || read.end == [0]))
+    };
+    assert_eq!(code(&world, &[&endpoints, "show", "report"]).await?.0, Some(0));
+    assert!(was_read("~session/job/report") && !was_read("~session/job/report-2"));
+    assert_eq!(code(&world, &[&endpoints, "ls"]).await?.0, Some(0));
+    assert!(!was_read("~session/once/report/monday") && !was_read("~session/try/report/monday/1"));
+    Ok(())
 }

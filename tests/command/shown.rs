@@ -296,3 +296,56 @@ async fn revoke_reaches_the_holders_that_show_lists_for_a_pool() -> TestResult {
     })
     .await
 }
+
+/// A reader waits only for the keys that sort before its own.
+#[tokio::test]
+async fn a_reader_behind_other_data_is_shown_and_revoked_as_a_holder() -> TestResult {
+    on_etcd(async |world: &World| {
+        world.client().put("config/version", "3", None).await?;
+        let session = world.session().await?;
+        let reader = session.rwlock("config").read().await?;
+        assert_eq!(fields(world, "config", "holds").await, json!([true, true]));
+        assert_eq!(code(world, &["revoke", "config", "--force", &reader.token().to_string()]).await?.0, Some(0));
+        world.client().delete("config/version", None).await?;
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn odd_values_end_nothing_and_those_without_a_lease_stay_hidden() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let in_milliseconds = r#"{"identity":"other","kind":"mutex","since":1798000000000}"#;
+        let leased = Some(PutOptions::new().with_lease(session.lease_id()));
+        world.client().put(format!("a/{:x}-0", session.lease_id()), in_milliseconds, leased).await?;
+        let data = [("a/1", r#"["s3cret"]"#), ("a/2", r#"["s3cret","mutex"]"#), ("a/3", r#"{"identity":"s3cret"}"#)];
+        for (key, value) in data {
+            world.client().put(key, value, None).await?;
+        }
+        for args in [&["show", "a"][..], &["--json", "show", "a"], &["--json", "ls"]] {
+            let shown = output(tenure(world, args)).await?;
+            assert!(shown.status.success() && !format!("{shown:?}").contains("s3cret"), "{shown:?}");
+        }
+        for (key, _) in data {
+            world.client().delete(key, None).await?;
+        }
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_command_in_a_warning_removes_its_key() -> TestResult {
+    on_etcd(async |world: &World| {
+        for key in ["कुल/0".as_bytes(), "cafe\u{301}/0".as_bytes(), b"jobs\r/0", b"jobs/\xff"] {
+            world.client().put(key, "x", None).await?;
+            let (_, said) = code(world, &["ls", "--all"]).await?;
+            let (_, command) = said.split_once("if nobody needs it: ").ok_or("no advice")?;
+            output(program("sh", world, &["-c", &command.replace("etcdctl", &tools::etcdctl())])).await?;
+            assert_eq!(world.client().get(key, None).await?.count(), 0, "{command}");
+        }
+        Ok(())
+    })
+    .await
+}

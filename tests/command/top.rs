@@ -587,3 +587,22 @@ fn svg(screen: &Screen, rows: u16, columns: u16) -> String {
 fn style(cell: &Cell) -> (bool, bool, bool, bool) {
     (cell.fgcolor() != Color::Default, cell.bold(), cell.inverse(), cell.underline())
 }
+
+#[tokio::test]
+async fn a_number_is_shown_whole_and_a_name_is_visibly_cut() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = lasting(world, "me", Duration::from_secs(900)).await?;
+        let _held = session.mutex("1234567890".repeat(5)).lock().await?;
+        let mut terminal = Terminal::start(world, "", &[])?;
+        terminal.shows("the lease", |terminal| terminal.row("123").iter().any(|word| word.starts_with("14m"))).await?;
+        assert!(terminal.row("123")[0].ends_with('…'), "{}", terminal.text());
+        terminal.types("\r").await?;
+        terminal
+            .shows("the entry", |terminal| terminal.text().contains(" 14m") && terminal.text().contains("of 15m00s"))
+            .await?;
+        terminal.types("q").await?;
+        terminal.ends_with(0).await?;
+        Ok(session.close().await?)
+    })
+    .await
+}
