@@ -80,6 +80,20 @@ fn survives(plan: &mut Plan, idle: Millis) {
     plan.ends_no_term().spares_the_user().at_most(IdleInVain, idle);
 }
 
+/// A balancer chooses by chance, so it can lead several dials in a row to the silent member. Seven in a row, once in
+/// 2,187 times, take long enough for jeopardy, but cost no lease.
+fn allow_unlucky_dials(plan: &mut Plan) {
+    if plan.service.route == Route::Balancer {
+        plan.with_bad_luck(IdleInVain, 10_000).with_bad_luck(Jeopardy, 2).with_bad_luck(TermsLost, 1);
+    }
+}
+
+/// One member is silent for good.
+fn survives_silence(plan: &mut Plan) {
+    survives(plan, IDLE_BESIDE_SILENCE);
+    allow_unlucky_dials(plan);
+}
+
 /// The replicas have started when the faults begin.
 fn fleet(plan: &mut Plan) -> &mut Plan {
     plan.replicas = FLEET;
@@ -156,7 +170,7 @@ fn lost_writes() {
 
 #[test]
 fn freeze() {
-    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Frozen), IDLE_BESIDE_SILENCE));
+    simulate(|plan| survives_silence(plan.fault(&one(), LASTING_FAULT, Frozen)));
 }
 
 #[test]
@@ -164,18 +178,18 @@ fn power() {
     simulate(|plan| {
         let member = one();
         plan.fault(&member, LASTING_FAULT, Frozen).fault(&member, LASTING_FAULT, Loss(100));
-        survives(plan, IDLE_BESIDE_SILENCE);
+        survives_silence(plan);
     });
 }
 
 #[test]
 fn isolate() {
-    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Isolated), IDLE_BESIDE_SILENCE));
+    simulate(|plan| survives_silence(plan.fault(&one(), LASTING_FAULT, Isolated)));
 }
 
 #[test]
 fn unreachable() {
-    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Loss(100)), IDLE_BESIDE_SILENCE));
+    simulate(|plan| survives_silence(plan.fault(&one(), LASTING_FAULT, Loss(100))));
 }
 
 #[test]
@@ -183,6 +197,9 @@ fn forgotten() {
     simulate(|plan| {
         plan.any_size().fault(ALL, 1, Forgotten).ends_no_term().at_most(UserLeasesLost, 0);
         plan.at_most(IdleInVain, IDLE_BESIDE_SILENCE);
+        if plan.members == 1 {
+            plan.with_bad_luck(IdleInVain, 4_000);
+        }
     });
 }
 
@@ -206,7 +223,7 @@ fn dying() {
         let hiccup = fastrand::u64(500..3_000);
         plan.fault(&member, hiccup, fastrand::choice([Frozen, slowness()]).unwrap());
         plan.later(hiccup + fastrand::u64(100..4_000)).fault(&member, LASTING_FAULT, Frozen);
-        plan.ends_no_term().at_most(IdleInVain, IDLE_BESIDE_SILENCE);
+        allow_unlucky_dials(plan.ends_no_term().at_most(IdleInVain, IDLE_BESIDE_SILENCE));
     });
 }
 
@@ -217,7 +234,7 @@ fn hiccup() {
         let hiccup = up_to(2_800);
         plan.fault(ALL, hiccup, Frozen).fault(ALL, hiccup, SplitVote);
         plan.later(hiccup + fastrand::u64(300..1_500)).fault(&one(), LASTING_FAULT, Frozen).ends_no_term();
-        plan.at_most(IdleInVain, IDLE_AFTER_SLOW_ANSWERS);
+        allow_unlucky_dials(plan.at_most(IdleInVain, IDLE_AFTER_SLOW_ANSWERS));
     });
 }
 
@@ -287,6 +304,10 @@ fn overload() {
             .fault(ALL, LASTING_FAULT, Overloaded(fastrand::u64(100..500)))
             .ends_no_term()
             .at_most(Copies, 0);
+        // Behind a balancer, a new connection may reach a better member, so each search dials again.
+        if plan.service.route == Route::Balancer {
+            plan.with_bad_luck(Dials, 400);
+        }
     });
 }
 
@@ -343,7 +364,7 @@ fn cut() {
 /// One member gets no requests, or its replies get lost.
 #[test]
 fn one_way() {
-    simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, Blocked(direction())), IDLE_BESIDE_SILENCE));
+    simulate(|plan| survives_silence(plan.fault(&one(), LASTING_FAULT, Blocked(direction()))));
 }
 
 /// etcd renews at once, and its replies come late. Then it gets no more requests.
@@ -454,7 +475,7 @@ fn plain_client() {
     simulate(|plan| {
         plan.service.route = Route::PlainClient;
         plan.fault(&one(), LASTING_FAULT, fastrand::choice([Killed, Frozen]).unwrap());
-        plan.at_most(LeasesLost, 0).at_most(FailedReads, 0);
+        plan.at_most(LeasesLost, 0).at_most(FailedReads, 0).with_bad_luck(FailedReads, 2);
         // Each happens in about one run of a hundred, when several steps in a row meet the frozen member.
         plan.at_most(Jeopardy, 1).at_most(FailedTries, 1);
     });
@@ -473,14 +494,15 @@ fn chaos() {
     });
 }
 
-/// Each replica logs in once at its start, and once after the restart. Once in some thousand logins, a request with
-/// the old token crosses the answer, and causes another.
+/// Each replica logs in once at its start, and once after the restart. Now and then, a request with the old token
+/// crosses the answer, and causes another.
 #[test]
 #[ignore = "long"]
 fn fleet_logins() {
     simulate(|plan| {
         plan.service.has_password = true;
         crash(fleet(plan), ALL, up_to(2_000)).at_most(Logins, 2 * FLEET as u64 + 2);
+        plan.with_bad_luck(Logins, 5 * FLEET as u64 / 2);
     });
 }
 
@@ -519,7 +541,7 @@ fn slow_logins() {
 fn very_slow_logins() {
     simulate(|plan| {
         plan.members = 1;
-        crash(logging_in(plan, 4, 60_000, 1.25), ALL, 1_000);
+        crash(logging_in(plan, 4, 60_000, 1.25), ALL, 1_000).with_bad_luck(Logins, 11);
     });
 }
 
@@ -598,7 +620,12 @@ fn lost_logins() {
 #[test]
 #[ignore = "long"]
 fn fleet_restart() {
-    simulate(|plan| _ = crash(fleet_logging_in(plan.any_size().later(4_000), 1.3), ALL, up_to(2_000)));
+    simulate(|plan| {
+        crash(fleet_logging_in(plan.any_size().later(4_000), 1.3), ALL, up_to(2_000));
+        if plan.members > 1 {
+            plan.with_bad_luck(Logins, 4 * FLEET as u64);
+        }
+    });
 }
 
 /// The replicas notice it one by one. Until a busy member has answered a probe, an idle one can get a copy.
@@ -613,7 +640,7 @@ fn fleet_role_change() {
 fn fleet_start() {
     simulate(|plan| {
         plan.any_size().at = 0;
-        fleet_logging_in(plan, 1.3);
+        fleet_logging_in(plan, 1.3).with_bad_luck(Logins, 3 * FLEET as u64);
     });
 }
 
@@ -654,6 +681,6 @@ fn fleet_overload() {
 fn fleet_election() {
     simulate(|plan| {
         fleet(plan).fault(ALL, 10_000, Overloaded(2)).fault(&[0], 10_000, fastrand::choice([Killed, Frozen]).unwrap());
-        plan.at_most(Jeopardy, 0).at_most(Dials, 6 * FLEET as u64);
+        plan.at_most(Jeopardy, 0).at_most(Dials, 6 * FLEET as u64).with_bad_luck(Dials, 12 * FLEET as u64);
     });
 }

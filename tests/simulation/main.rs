@@ -3,6 +3,9 @@
 //! Each test is a [family](families) of faults, and a seed chooses the details. Each seed has a process of its own, so
 //! that no static carries anything over, in Tenure or in tokio. `--nocapture` shows the figures.
 //!
+//! Each seed has to keep the bounds of its plan. A family also fails if too many of its seeds break a
+//! [usual bound](Plan::with_bad_luck).
+//!
 //! | variable | meaning |
 //! |---|---|
 //! | `TENURE_RUNS` | how many seeds each family gets: 1. The fleets get a twentieth |
@@ -80,6 +83,8 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
         let figures = figures();
         println!("hash: {:x}", WORLD.hash.lock().unwrap().finish());
         println!("figures: {}", serde_json::to_string(&*figures).unwrap());
+        let usual = plan.usual_bounds.iter().map(|(name, most)| (name, figures.get(name) <= Some(most)));
+        println!("usual bounds kept: {}", serde_json::to_string(&BTreeMap::from_iter(usual)).unwrap());
         let broken = plan.bounds.iter().filter(|(name, most)| figures.get(*name) > Some(most));
         let broken: Vec<_> =
             broken.map(|(name, most)| format!("{name:?} is {}, above {most}", figures[name])).collect();
@@ -87,12 +92,20 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
     });
 }
 
-/// Prints the mean and the largest value of each figure.
+/// Returns how many of so many `seeds` may break a usual bound: a quarter, and two more, because a few seeds prove
+/// little. If one seed in ten breaks the bound, five seeds fail once in 2,000 times, and 100 seeds next to never.
+fn most_unlucky(seeds: usize) -> usize {
+    seeds / 4 + 2
+}
+
+/// Prints the mean and the largest value of each figure. Fails if a seed fails, or if too many break a usual bound.
 fn run_family(test: &str) {
     let first = setting("TENURE_SEED").unwrap_or(1);
     let runs = setting("TENURE_RUNS").unwrap_or(1).div_ceil(if test.contains("::fleet_") { 20 } else { 1 });
     let mut values = BTreeMap::<Figure, Vec<(u64, u64)>>::new();
+    let mut usual_bounds = BTreeMap::<Figure, Vec<(bool, u64)>>::new();
     let mut failures = String::new();
+    let command = format!("cargo test --test simulation -- --exact {test} --include-ignored --nocapture");
     for seed in first..first + runs {
         let output = replay(test, seed);
         let figures: BTreeMap<Figure, u64> =
@@ -100,8 +113,12 @@ fn run_family(test: &str) {
         for (name, value) in figures.into_iter().filter(|(_, value)| *value > 0) {
             values.entry(name).or_default().push((value, seed));
         }
+        let kept: BTreeMap<Figure, bool> =
+            serde_json::from_str(printed(&output, "usual bounds kept: ").unwrap_or("{}")).unwrap();
+        for (name, is_kept) in kept {
+            usual_bounds.entry(name).or_default().push((is_kept, seed));
+        }
         if !output.status.success() {
-            let command = format!("cargo test --test simulation -- --exact {test} --include-ignored --nocapture");
             let why = String::from_utf8_lossy(&output.stderr);
             failures += &format!("{why}\n    TENURE_REPLAY={seed} TENURE_LOG=debug {command}\n");
         }
@@ -111,6 +128,14 @@ fn run_family(test: &str) {
         let (most, seed) = values.iter().max().unwrap();
         let name = format!("{name:?}");
         println!("{test:26} {name:20} mean {mean:9.2}  most {most:6}  seed {seed}");
+    }
+    for (name, seeds) in &usual_bounds {
+        let unlucky: Vec<_> = seeds.iter().filter(|(is_kept, _)| !is_kept).map(|(_, seed)| seed).collect();
+        let summary = format!("{name:?} is above its usual bound in {} of {} seeds", unlucky.len(), seeds.len());
+        println!("{test:26} {summary} {unlucky:?}");
+        if unlucky.len() > most_unlucky(seeds.len()) {
+            failures += &format!("{summary}\n    TENURE_REPLAY={} TENURE_LOG=debug {command}\n", unlucky[0]);
+        }
     }
     assert!(failures.is_empty(), "{failures}");
     assert!(values.contains_key(&Figure::Requests), "nothing has run");

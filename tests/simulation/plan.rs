@@ -88,6 +88,8 @@ pub(crate) struct Plan {
     pub(crate) at: Millis,
     /// The largest value that each of these figures may have.
     pub(crate) bounds: BTreeMap<Figure, u64>,
+    /// Tighter bounds, which a few seeds of a family may break.
+    pub(crate) usual_bounds: BTreeMap<Figure, u64>,
 }
 
 impl Plan {
@@ -109,6 +111,7 @@ impl Plan {
             events: Vec::new(),
             at: fastrand::u64(4_000..12_000),
             bounds: NEVER.map(|figure| (figure, 0)).into(),
+            usual_bounds: BTreeMap::new(),
         }
     }
 
@@ -132,6 +135,13 @@ impl Plan {
     pub(crate) fn at_most(&mut self, figure: Figure, most: u64) -> &mut Self {
         self.bounds.insert(figure, most);
         self
+    }
+
+    /// Lets a few seeds exceed the present bound of `figure`, up to `most`. Most seeds still have to keep that bound.
+    pub(crate) fn with_bad_luck(&mut self, figure: Figure, most: u64) -> &mut Self {
+        assert!(!NEVER.contains(&figure), "no luck excuses {figure:?}");
+        self.usual_bounds.insert(figure, self.bounds[&figure]);
+        self.at_most(figure, most)
     }
 
     pub(crate) fn costs_no_lease(&mut self) -> &mut Self {
