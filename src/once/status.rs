@@ -77,7 +77,7 @@ impl JobStatus {
     }
 
     /// Returns the newest slot of a schedule that was missed, or that had no tries left. It stays when later slots
-    /// succeed. A try that begins more than a minute before that slot forgets it: some replica's clock was wrong.
+    /// succeed. A success more than a minute before that slot forgets it: some replica's clock was wrong.
     #[must_use]
     pub fn given_up(&self) -> Option<SystemTime> {
         self.given_up.map(Into::into)
@@ -149,7 +149,6 @@ impl JobStatus {
     /// A try begins under the job's lock. `window` is that of its slot, in a schedule.
     pub(super) fn begin(&mut self, new: &JobTry, window: Option<Window>) -> Vec<Lapse> {
         let now = new.started;
-        self.given_up = self.given_up.filter(|given_up| *given_up <= now.plus(CLOCK_TOLERANCE));
         let mut lapses = Vec::new();
         if let Some(window) = window {
             lapses.extend(self.give_up_last_try(window));
@@ -188,7 +187,8 @@ impl JobStatus {
         self.succeeded_before = self.succeeded;
         self.succeeded = ended.ended;
         let due = Date::of_slot(&ended.slot);
-        self.given_up = self.given_up.filter(|given_up| Some(*given_up) != due);
+        let latest = ended.ended.map(|now| now.plus(CLOCK_TOLERANCE));
+        self.given_up = self.given_up.filter(|given_up| Some(*given_up) != due && Some(*given_up) <= latest);
         // A slot in the future was done by a replica whose clock was wrong.
         let newest = self.done.as_deref().and_then(Date::of_slot).filter(|done| Some(*done) <= ended.ended);
         if due.is_none() || due >= newest {
