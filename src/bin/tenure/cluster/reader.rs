@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tenure::Viewer;
 use tenure::etcd_client::{
-    Client, Error, GetOptions, GetResponse, KeyValue, ResponseHeader, WatchOptions, WatchStream,
+    Client, Error, GetOptions, GetResponse, KeyValue, ResponseHeader, Txn, TxnOp, TxnOpResponse, WatchOptions,
+    WatchStream,
 };
 use tonic::{Code, Status};
 
@@ -23,6 +24,9 @@ use crate::options::Scope;
 
 /// How many keys a request asks for.
 const KEYS_PER_PAGE: i64 = 5_000;
+
+/// How many operations etcd allows in a transaction by default.
+const RANGES_PER_REQUEST: usize = 128;
 
 /// The largest reply that is accepted, as large as etcd sends any: proposals may have a megabyte each.
 const MAX_REPLY: usize = i32::MAX as usize;
@@ -68,9 +72,11 @@ impl Reader {
         let queues = self.queues_of(&keys).filter(|queue| scope.has(&queue.name));
         let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
 
-        let mut namespaces = BTreeSet::from([&*self.namespace]);
-        namespaces.extend(keys.iter().filter_map(|kv| self.namespace_of_session(kv)));
-        let sessions = self.sessions(namespaces).await?;
+        let mut sessions = self.sessions().await?;
+        let below: BTreeSet<_> = keys.iter().filter_map(|kv| self.namespace_of_session(kv)).collect();
+        for kv in self.ranges(below.into_iter().flat_map(Sessions::ranges).collect()).await? {
+            sessions.put(&kv);
+        }
         let statuses = range_of(&format!("{}{}", Jobs::status_prefix(&self.namespace), scope.prefix));
         Ok(Snapshot { revision, queues, sessions, jobs: self.jobs(&scope.prefix, statuses).await? })
     }
@@ -144,30 +150,38 @@ impl Reader {
 
     async fn jobs(&self, prefix: &str, statuses: Range<Vec<u8>>) -> Result<Jobs, Failure> {
         let mut jobs = Jobs::new(&self.namespace, prefix);
-        for kv in self.if_permitted(statuses).await? {
+        for kv in unless_refused(self.range(statuses, Values::Bring).await)?.0 {
             jobs.put(&kv);
         }
         jobs.tick(SystemTime::now());
         Ok(jobs)
     }
 
-    pub(crate) async fn sessions(&self, namespaces: impl IntoIterator<Item = &str>) -> Result<Sessions, Failure> {
-        let ranges = stream::iter(namespaces.into_iter().flat_map(Sessions::ranges));
-        let found: Vec<_> = ranges.map(|range| self.if_permitted(range)).buffered(AT_ONCE).try_collect().await?;
+    pub(crate) async fn sessions(&self) -> Result<Sessions, Failure> {
         let mut sessions = Sessions::default();
-        for kv in found.iter().flatten() {
-            sessions.put(kv);
+        for range in Sessions::ranges(&self.namespace) {
+            for kv in unless_refused(self.range(range, Values::Bring).await)?.0 {
+                sessions.put(&kv);
+            }
         }
         Ok(sessions)
     }
 
-    /// Reads keys with their values. Returns none if etcd refuses.
-    async fn if_permitted(&self, range: Range<Vec<u8>>) -> Result<Vec<KeyValue>, Failure> {
-        match self.range(range, Values::Bring).await {
-            Ok((kvs, _)) => Ok(kvs),
-            Err(failure) if failure.code == UNREACHABLE => Err(failure),
-            Err(_) => Ok(Vec::new()),
+    /// Reads many small ranges in few requests. Leaves out what etcd refuses.
+    async fn ranges(&self, ranges: Vec<Range<Vec<u8>>>) -> Result<Vec<KeyValue>, Failure> {
+        let get = |range: &Range<Vec<u8>>| TxnOp::get(&*range.start, Some(GetOptions::new().with_range(&*range.end)));
+        let mut found = Vec::new();
+        for some in ranges.chunks(RANGES_PER_REQUEST) {
+            let txn = Txn::new().and_then(some.iter().map(get).collect::<Vec<_>>());
+            let send =
+                async |client: Client| client.kv_client().max_decoding_message_size(MAX_REPLY).txn(txn.clone()).await;
+            for response in unless_refused(self.answer(send).await.map(|reply| reply.op_responses()))? {
+                if let TxnOpResponse::Get(mut reply) = response {
+                    found.append(&mut reply.take_kvs());
+                }
+            }
         }
+        Ok(found)
     }
 
     /// Returns the TTL of a lease and the remaining time, or `None` if the lease is gone or the user may not read it.
@@ -244,6 +258,14 @@ impl Reader {
 enum Values {
     Bring,
     Leave,
+}
+
+/// The user need not be allowed to read the keys of the sessions. Then there are none.
+fn unless_refused<T: Default>(read: Result<T, Failure>) -> Result<T, Failure> {
+    match read {
+        Err(failure) if failure.code != UNREACHABLE => Ok(T::default()),
+        read => read,
+    }
 }
 
 /// Returns the first key that can begin with `prefix`, and the first key after all of these. As an end, `\0` means that

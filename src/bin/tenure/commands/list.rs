@@ -130,7 +130,7 @@ async fn read_name(reader: &Reader, name: &str) -> Result<Model, Failure> {
     let (mut queues, revision) = reader.numbers(name).await?;
     queues.push(reader.queue(name.to_owned()).await?.declared());
     let mut model = Model::new(&reader.namespace, Instant::now());
-    let sessions = reader.sessions([&*reader.namespace]).await?;
+    let sessions = reader.sessions().await?;
     model.read(Snapshot { revision, queues, sessions, jobs: reader.job(name).await? });
     Ok(model)
 }
