@@ -80,7 +80,7 @@ impl Jobs {
     }
 
     /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
-    pub(crate) fn get(&self, name: &str, queue: &[Place], revision: i64) -> Option<JobReport> {
+    pub(crate) fn get(&self, name: &str, queue: &[Box<Place>], revision: i64) -> Option<JobReport> {
         let status = self.statuses.get(name).filter(|status| !self.has_expired(status))?;
 
         // A try that has crashed writes no end. Only its key in the queue shows that it still runs.

@@ -3,7 +3,6 @@
 mod follow;
 pub(crate) mod listed;
 pub(crate) mod model;
-mod others;
 #[cfg(test)]
 mod tests;
 
@@ -85,10 +84,10 @@ impl Live {
                 let since = self.away.take().map_or_else(Instant::now, |(_, since)| since);
                 self.away = Some((why, since));
             }
-            News::Values(queues) => {
+            News::Values { revision, queues } => {
                 self.next_value_read = Some(time::Instant::now() + VALUE_READ_PAUSE);
                 for (name, queue) in queues {
-                    self.model.fill(name, queue);
+                    self.model.fill(name, queue, revision);
                 }
             }
             News::Leases(answers) => {
@@ -128,12 +127,13 @@ impl Live {
             return;
         }
         self.next_value_read = None;
+        let revision = self.model.revision;
         let reader = self.reader.clone();
         let news = self.sender.clone();
         spawn_local(async move {
             let read = async |name: String| (name.clone(), reader.queue(name).await.ok());
             let queues = stream::iter(names).map(read).buffered(AT_ONCE).collect().await;
-            let _ = news.send(News::Values(queues)).await;
+            let _ = news.send(News::Values { revision, queues }).await;
         });
     }
 

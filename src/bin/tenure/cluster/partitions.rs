@@ -92,8 +92,8 @@ pub(crate) fn of_group(model: &Model, name: &str) -> Value {
     let count = members.iter().find_map(|member| member.capacity()).unwrap_or(0);
     let share = |partition| {
         let places = model.queue(&format!("{name}/{partition}"));
-        let holder = places.first().and_then(member_of);
-        let newest = places.iter().rev().find_map(member_of);
+        let holder = places.first().and_then(|place| member_of(place));
+        let newest = places.iter().rev().find_map(|place| member_of(place));
         let next = newest.filter(|next| holder.is_none_or(|holder| holder.key() != next.key()));
         Share {
             partition,

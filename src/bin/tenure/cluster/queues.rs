@@ -1,5 +1,8 @@
 //! Groups keys into queues, and finds the holders. No I/O.
 
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::{mem, ptr};
 
 use serde::Deserialize;
@@ -17,7 +20,7 @@ pub(super) const SESSION: &str = "~session";
 pub(crate) const PARTITION: &str = "partition";
 
 /// More numbered keys without a lease than this, below one name, are taken for other data.
-pub(super) const MAX_HANDWRITTEN_KEYS: usize = 3;
+const MAX_HANDWRITTEN_KEYS: usize = 3;
 
 /// One entry of a queue.
 #[derive(Clone, Debug)]
@@ -33,11 +36,11 @@ pub(crate) struct Place {
     /// The same, by its own value alone.
     stated_pool: Option<PoolPart>,
     /// Its key, which need not be text.
-    pub(super) key: Box<[u8]>,
+    key: Arc<[u8]>,
     /// Its key ends with its own lease, as those of this crate and of Go's `concurrency` do.
     pub(super) stands: bool,
-    /// Its value was not read, or was forgotten.
-    is_unread: bool,
+    /// If its value was not read, or was forgotten: at which revision.
+    unread_at: Option<i64>,
 }
 
 impl Place {
@@ -49,9 +52,15 @@ impl Place {
         Self::at(kv.key().into(), kv.into())
     }
 
-    fn at(key: Box<[u8]>, waiter: Waiter) -> Self {
+    /// Makes an entry from a key that was read without its value.
+    pub(super) fn of_key(kv: &KeyValue, revision: i64) -> Self {
+        Self { unread_at: Some(revision), ..Self::of(kv) }
+    }
+
+    fn at(key: Arc<[u8]>, waiter: Waiter) -> Self {
         // A key without a lease may be other data, such as a password.
-        let waiter = if waiter.lease() == 0 && !states(&waiter) { without_value(waiter) } else { waiter };
+        let is_data = waiter.lease() == 0 && !states(&waiter) && !waiter.value().is_empty();
+        let waiter = if is_data { without_value(&waiter) } else { waiter };
         let value = String::from_utf8_lossy(waiter.value());
         let says = waiter.lease() != 0 && (!states(&waiter) || waiter.kind() == Some(Kind::Member));
         let Purpose { member, pool } = Purpose::of(&waiter);
@@ -63,14 +72,15 @@ impl Place {
             pool,
             stated_pool: pool,
             key,
-            is_unread: false,
+            unread_at: None,
             waiter,
         }
     }
 
-    /// Forgets its value.
-    pub(super) fn unread(self) -> Self {
-        Self { is_unread: true, ..Self::at(self.key, without_value(self.waiter)) }
+    pub(super) fn forget_value(&mut self, revision: i64) {
+        if self.value.is_some() || states(&self.waiter) {
+            *self = Self { unread_at: Some(revision), ..Self::at(self.key.clone(), without_value(&self.waiter)) };
+        }
     }
 
     /// Keys of one transaction have the same token.
@@ -141,10 +151,7 @@ impl Place {
     }
 }
 
-fn without_value(waiter: Waiter) -> Waiter {
-    if waiter.value().is_empty() {
-        return waiter;
-    }
+fn without_value(waiter: &Waiter) -> Waiter {
     // With neither a value nor a lease, the crate would take the lease from the name of the key.
     let value = if waiter.lease() == 0 { vec![0] } else { Vec::new() };
     let key = waiter.key().into();
@@ -173,11 +180,16 @@ pub(super) fn states(waiter: &Waiter) -> bool {
     !matches!(waiter.kind(), None | Some(Kind::Election))
 }
 
+/// In boxes, because removing one key of a large directory moves all that are behind it.
+pub(super) type Entries = Vec<Box<Place>>;
+
 /// A name and its queue.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) name: String,
-    places: Vec<Place>,
+    places: Entries,
+    /// The token of each key. It is built at the first change.
+    tokens: HashMap<Arc<[u8]>, i64>,
     holding: usize,
     /// How many of the keys end with their own lease.
     standing: usize,
@@ -186,10 +198,14 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(name: String, mut places: Vec<Place>) -> Self {
+    pub(crate) fn new(name: String, places: Vec<Place>) -> Self {
+        Self::of_boxes(name, places.into_iter().map(Box::new).collect())
+    }
+
+    pub(super) fn of_boxes(name: String, mut places: Entries) -> Self {
         places.sort_unstable_by(|one, other| one.order().cmp(&other.order()));
         let standing = places.iter().filter(|place| place.stands).count();
-        let mut queue = Self { name, places, holding: 0, standing, is_declared: false };
+        let mut queue = Self { name, places, standing, ..Self::default() };
         queue.settle();
         queue
     }
@@ -203,15 +219,27 @@ impl Queue {
 
     /// Warns of the first key without a lease.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.places.iter().find_map(Place::warning)
+        self.iter().find_map(Place::warning)
     }
 
-    pub(crate) fn places(&self) -> &[Place] {
+    pub(crate) fn places(&self) -> &[Box<Place>] {
         &self.places
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Place> {
+        self.places.iter().map(|place| &**place)
+    }
+
+    pub(crate) fn into_places(self) -> impl Iterator<Item = Place> {
+        self.places.into_iter().map(|place| *place)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.places.is_empty()
+    }
+
     pub(crate) fn holders(&self) -> impl Iterator<Item = &Place> {
-        self.places.iter().filter(|place| place.holds).take(self.holding)
+        self.iter().filter(|place| place.holds).take(self.holding)
     }
 
     pub(crate) fn holding(&self) -> usize {
@@ -224,75 +252,85 @@ impl Queue {
 
     /// The kind of its first entry. Only readers and writers can be mixed.
     pub(crate) fn kind(&self) -> &'static str {
-        self.places.first().map_or("-", Place::kind)
+        self.iter().next().map_or("-", Place::kind)
     }
 
     /// Returns whether this is a queue, and not a directory of other keys. While nobody waits, only the names of the
     /// keys tell the two apart.
     pub(crate) fn is_one(&self) -> bool {
-        let is_by_hand = || self.places.len() <= MAX_HANDWRITTEN_KEYS && self.places.iter().all(Place::is_by_hand);
+        let is_by_hand = || self.places.len() <= MAX_HANDWRITTEN_KEYS && self.iter().all(Place::is_by_hand);
         !self.places.is_empty() && (self.standing > 0 || self.is_declared || is_by_hand())
     }
 
     /// Adds a key that was written. If it was there before, returns the entry that is out of date.
     pub(crate) fn put(&mut self, mut place: Place) -> Option<Place> {
-        let mut at = match self.find(&place) {
-            Ok(at) => {
+        let token = place.waiter.token();
+        let known = self.position(&place.key);
+        let outdated = match known.map(|at| (at, self.places[at].waiter.token().cmp(&token))) {
+            None => None,
+            // The list was read after this write, and has a newer key.
+            Some((_, Ordering::Greater)) => return Some(place),
+            Some((at, Ordering::Less)) => Some(self.take(at)),
+            Some((at, Ordering::Equal)) => {
                 place.holds = self.places[at].holds;
                 self.standing += usize::from(place.stands);
                 self.standing -= usize::from(self.places[at].stands);
                 return Some(mem::replace(&mut self.places[at], place));
             }
-            Err(at) => at,
-        };
-        let older = match self.places.iter().position(|known| known.key == place.key) {
-            // The list was read after this write, and has a newer key.
-            Some(newer) if newer >= at => return Some(place),
-            Some(older) => {
-                at -= 1;
-                Some(self.take(older))
-            }
-            None => None,
         };
         self.standing += usize::from(place.stands);
-        self.places.insert(at, place);
-        older
-    }
-
-    /// Returns whether the key of `place` is here, and its value is not.
-    pub(crate) fn lacks_value_of(&self, place: &Place) -> bool {
-        self.find(place).is_ok_and(|at| self.places[at].is_unread)
-    }
-
-    fn find(&self, place: &Place) -> Result<usize, usize> {
-        self.places.binary_search_by(|known| known.order().cmp(&place.order()))
+        self.tokens.insert(place.key.clone(), token.into());
+        let at = self.places.partition_point(|known| known.order() < place.order());
+        self.places.insert(at, Box::new(place));
+        outdated
     }
 
     /// Removes a key that was deleted at this revision.
     pub(crate) fn remove(&mut self, key: &[u8], revision: i64) -> Option<Place> {
-        let gone = |place: &Place| *place.key == *key && i64::from(place.waiter.token()) < revision;
-        let at = self.places.iter().position(gone)?;
+        let at = self.position(key).filter(|at| i64::from(self.places[*at].waiter.token()) < revision)?;
         Some(self.take(at))
     }
 
-    /// Removes all keys.
-    pub(crate) fn clear(&mut self) -> Vec<Place> {
-        self.holding = 0;
-        self.standing = 0;
-        mem::take(&mut self.places)
+    fn position(&mut self, key: &[u8]) -> Option<usize> {
+        if self.tokens.is_empty() {
+            self.tokens = self.iter().map(|place| (place.key.clone(), place.waiter.token().into())).collect();
+        }
+        self.find((*self.tokens.get(key)?, key))
+    }
+
+    fn find(&self, order: (i64, &[u8])) -> Option<usize> {
+        self.places.binary_search_by(|known| known.order().cmp(&order)).ok()
     }
 
     fn take(&mut self, at: usize) -> Place {
         let place = self.places.remove(at);
+        self.tokens.remove(&place.key);
         self.standing -= usize::from(place.stands);
-        place
+        *place
+    }
+
+    pub(crate) fn forget_values(&mut self, revision: i64) {
+        for place in &mut self.places {
+            place.forget_value(revision);
+        }
+    }
+
+    pub(crate) fn lacks_values(&self) -> bool {
+        self.iter().any(|place| place.unread_at.is_some())
+    }
+
+    /// Returns whether the key of `place` is here, and has been without its value since `revision` or longer.
+    pub(crate) fn lacks_value_of(&self, place: &Place, revision: i64) -> bool {
+        let unread_at = self.find(place.order()).and_then(|at| self.places[at].unread_at);
+        unread_at.is_some_and(|unread_at| unread_at <= revision)
     }
 
     /// Takes the entries that do not say what they are for as this part of a pool, or of none.
     pub(crate) fn join(&mut self, part: Option<PoolPart>) {
-        let may_be = |place: &&mut Place| place.waiter.kind() == Some(Kind::Mutex) && place.member.is_none();
-        for place in self.places.iter_mut().filter(may_be) {
-            place.pool = place.stated_pool.or(part);
+        for place in &mut self.places {
+            if matches!(place.waiter.kind(), Some(Kind::Mutex)) && place.member.is_none() {
+                place.pool = place.stated_pool.or(part);
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use tenure::etcd_client::{
 use tonic::{Code, Status};
 
 use super::jobs::Jobs;
-use super::queues::{KeyPrefix, Place, Queue};
+use super::queues::{Entries, KeyPrefix, Place, Queue};
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use crate::args::Common;
@@ -69,7 +69,7 @@ impl Reader {
                 Ok(queue)
             }
         };
-        let queues = self.queues_of(&keys).filter(|queue| scope.has(&queue.name));
+        let queues = self.queues_of(&keys, |kv| Place::of_key(kv, revision)).filter(|queue| scope.has(&queue.name));
         let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
 
         let mut sessions = self.sessions().await?;
@@ -109,7 +109,7 @@ impl Reader {
         if queue.iter().any(|waiter| waiter.key().contains(char::REPLACEMENT_CHARACTER)) {
             // A viewer has keys only as text.
             let (keys, _) = self.range(range_of(&format!("{}{name}/", self.namespace)), Values::Bring).await?;
-            return Ok(self.queues_of(&keys).find(|queue| queue.name == name).unwrap_or_default());
+            return Ok(self.queues_of(&keys, Place::of).find(|queue| queue.name == name).unwrap_or_default());
         }
         Ok(Queue::new(name, queue.into_iter().map(Place::new).collect()))
     }
@@ -118,7 +118,7 @@ impl Reader {
     pub(crate) async fn numbers(&self, name: &str) -> Result<(Vec<Queue>, i64), Failure> {
         let (keys, revision) = self.range(range_of(&format!("{}{name}/", self.namespace)), Values::Bring).await?;
         let is_number = |queue: &Queue| numbered(&queue.name).is_some_and(|(pool, _)| pool == name);
-        Ok((self.queues_of(&keys).filter(is_number).collect(), revision))
+        Ok((self.queues_of(&keys, Place::of).filter(is_number).collect(), revision))
     }
 
     /// Returns the names of the numbers that are taken, if `name` is a pool.
@@ -132,14 +132,14 @@ impl Reader {
         Ok(is_pool.then(|| numbers.into_iter().map(|queue| queue.name).collect()))
     }
 
-    fn queues_of(&self, keys: &[KeyValue]) -> impl Iterator<Item = Queue> {
-        let mut places: BTreeMap<&str, Vec<Place>> = BTreeMap::new();
+    fn queues_of(&self, keys: &[KeyValue], place: impl Fn(&KeyValue) -> Place) -> impl Iterator<Item = Queue> {
+        let mut places: BTreeMap<&str, Entries> = BTreeMap::new();
         for kv in keys {
             if let Some(KeyPrefix::Name(name)) = KeyPrefix::of(&self.namespace, kv.key()) {
-                places.entry(name).or_default().push(Place::of(kv));
+                places.entry(name).or_default().push(Box::new(place(kv)));
             }
         }
-        places.into_iter().map(|(name, places)| Queue::new(name.to_owned(), places))
+        places.into_iter().map(|(name, places)| Queue::of_boxes(name.to_owned(), places))
     }
 
     /// Returns the job `name`, if there is one.

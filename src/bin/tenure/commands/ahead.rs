@@ -16,7 +16,7 @@ pub(crate) async fn ahead(session: &Session, name: &str) -> String {
     }
     let ahead = entries.into_iter().take_while(|entry| entry.lease() != session.lease_id());
     let queue = Queue::new(name.to_owned(), ahead.map(Place::new).collect()).declared();
-    let owned = queue.places().iter().filter(|place| place.waiter.lease() != 0);
+    let owned = queue.iter().filter(|place| place.waiter.lease() != 0);
     let (holders, waiters): (Vec<_>, _) = owned.partition(|place| place.holds);
     let parts = [named("held by", &holders), named("waiting ahead:", &waiters), queue.warning()];
     let parts: Vec<_> = parts.into_iter().flatten().collect();

@@ -27,8 +27,11 @@ pub(crate) enum News {
     Changed(Vec<Event>),
     /// etcd cannot be reached, and why.
     Away(String),
-    /// Names with their queues, for the values; `None` if one could not be read.
-    Values(Vec<(String, Option<Queue>)>),
+    /// Names with their queues, at `revision` or later; `None` if one could not be read.
+    Values {
+        revision: i64,
+        queues: Vec<(String, Option<Queue>)>,
+    },
     /// For each lease: how long it was granted for, and what remains; `None` if that cannot be seen.
     Leases(Vec<(i64, Option<(Duration, Duration)>)>),
 }

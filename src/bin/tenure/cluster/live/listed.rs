@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::{HashSet, VecDeque};
+use std::mem;
 use std::time::Instant;
 
 use crate::cluster::jobs::{JOB, JobReport};
@@ -29,12 +30,18 @@ impl Name {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.queue.places().is_empty()
+        self.queue.is_empty()
     }
 
     /// Returns whether it has entries, or had a holder a moment ago.
     pub(super) fn is_shown(&self) -> bool {
         !self.is_idle() || !self.handoffs.is_empty()
+    }
+
+    /// Leaves it without entries.
+    pub(super) fn take_queue(&mut self) -> Queue {
+        let empty = Queue::new(self.queue.name.clone(), Vec::new());
+        mem::replace(&mut self.queue, empty)
     }
 
     /// Updates the holders after a change. Returns how many are new.
@@ -101,7 +108,7 @@ impl<'a> Listed<'a> {
     }
 
     pub(crate) fn places(&self) -> impl Iterator<Item = &'a Place> {
-        self.names.iter().flat_map(|name| name.queue.places())
+        self.names.iter().flat_map(|name| name.queue.iter())
     }
 
     pub(crate) fn without_lease(&self) -> impl Iterator<Item = &'a Place> {

@@ -1,8 +1,9 @@
 //! The model: names, their queues, and the number of hand-offs. Plain data: changes and the time are arguments.
 //!
 //! 1. What the model shows of a queue follows from the keys that exist, and not from the order of the changes.
-//! 2. The keys of a directory are among the names if it is a queue, and otherwise among the [`Others`].
-//! 3. Those have no values. So if a directory becomes a queue, the model asks for its values.
+//! 2. A directory that is no queue has the data of other programs. The model has to know its keys, because they block
+//!    a lock as soon as somebody asks for that name. But it keeps them apart, and no write walks through them.
+//! 3. Such keys have no values here. So if their directory becomes a queue, the model asks for the values.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -13,10 +14,9 @@ use std::time::{Duration, Instant};
 use tenure::etcd_client::{Event, EventType, KeyValue};
 
 use super::listed::{Listed, Name};
-use super::others::Others;
 use crate::cluster::jobs::{JobReport, Jobs};
 use crate::cluster::pools::Pools;
-use crate::cluster::queues::{KeyPrefix, MAX_HANDWRITTEN_KEYS, PARTITION, Place, Queue};
+use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 use crate::numbered::numbered;
@@ -35,7 +35,8 @@ pub(crate) struct Model {
     namespace: String,
     pub(crate) scope: Scope,
     names: BTreeMap<String, Name>,
-    others: Others,
+    /// The directories that are no queue.
+    others: BTreeMap<String, Queue>,
     /// The queues whose values have to be read.
     unread: BTreeSet<String>,
     /// The names whose holders have to be found again.
@@ -63,7 +64,7 @@ impl Model {
             namespace: namespace.to_owned(),
             scope: Scope::default(),
             names: BTreeMap::new(),
-            others: Others::default(),
+            others: BTreeMap::new(),
             unread: BTreeSet::new(),
             touched: BTreeSet::new(),
             pools: Pools::default(),
@@ -82,17 +83,15 @@ impl Model {
         self.sessions = snapshot.sessions;
         self.jobs = snapshot.jobs;
         self.revision = snapshot.revision;
-        self.others = Others::default();
+        self.others.clear();
         self.unread.clear();
         self.pools = Pools::default();
         for name in self.names.values_mut() {
-            name.queue.clear();
+            name.take_queue();
         }
-        for mut queue in snapshot.queues {
+        for queue in snapshot.queues {
             if !queue.is_one() {
-                for place in queue.clear() {
-                    self.others.put(&queue.name, place);
-                }
+                self.put_aside(queue);
                 continue;
             }
             for place in queue.places() {
@@ -136,9 +135,9 @@ impl Model {
         }
     }
 
-    fn put(&mut self, name: &str, place: Place) {
-        if !place.stands && self.stays_other_data(name) {
-            return self.others.put(name, place);
+    fn put(&mut self, name: &str, mut place: Place) {
+        if !place.stands && !self.scope.all && self.queue(name).is_empty() {
+            place.forget_value(self.revision);
         }
         self.tell_pool(name, &place, Pools::learn);
         let outdated = self.touch(name).put(place);
@@ -148,33 +147,28 @@ impl Model {
     }
 
     fn remove(&mut self, name: &str, kv: &KeyValue) {
-        if self.stays_other_data(name) {
-            self.others.remove(name, kv.key());
-            return;
-        }
         let gone = self.touch(name).remove(kv.key(), kv.mod_revision());
         if let Some(gone) = gone {
             self.tell_pool(name, &gone, Pools::forget);
         }
     }
 
-    /// Returns whether a directory is no queue, and has too many keys to look like one after a change.
-    fn stays_other_data(&self, name: &str) -> bool {
-        self.others.keys(name).nth(MAX_HANDWRITTEN_KEYS + 1).is_some()
-    }
-
-    /// Returns all keys of a directory as a queue. [`settle`](Self::settle) finds out whether it is one.
+    /// Returns a directory for a change. [`settle`](Self::settle) finds out whether it is a queue afterwards.
     fn touch(&mut self, name: &str) -> &mut Queue {
         self.touched.insert(name.to_owned());
-        let known = self.names.entry(name.to_owned()).or_default();
-        if known.is_idle() {
-            known.queue = Queue::new(name.to_owned(), self.others.take(name));
-            known.queue.is_declared = self.scope.all;
-            if !known.is_idle() {
-                self.unread.insert(name.to_owned());
-            }
+        if let Some(known) = self.names.get_mut(name).filter(|known| !known.is_idle()) {
+            return &mut known.queue;
         }
-        &mut known.queue
+        let directory = self.others.entry(name.to_owned()).or_insert_with(|| Queue::new(name.to_owned(), Vec::new()));
+        directory.is_declared = self.scope.all;
+        directory
+    }
+
+    fn put_aside(&mut self, mut directory: Queue) {
+        if !directory.is_empty() {
+            directory.forget_values(self.revision);
+            self.others.insert(directory.name.clone(), directory);
+        }
     }
 
     /// Lets the pools learn or forget what an entry of the queue `name` states. That may concern all names of its pool,
@@ -192,23 +186,34 @@ impl Model {
         }
     }
 
-    /// Finds the holders of the names that have changed, and moves what is no queue to the others.
+    /// Finds the holders of the names that have changed.
     fn settle(&mut self) {
         for name in mem::take(&mut self.touched) {
-            let Some(known) = self.names.get_mut(&name) else { continue };
-            if !known.queue.is_one() {
-                self.unread.remove(&name);
-                for place in known.queue.clear() {
-                    self.others.put(&name, place);
+            self.classify(&name);
+            if let Some(known) = self.names.get_mut(&name) {
+                let new = known.settle(&self.pools);
+                known.handoffs.extend(std::iter::repeat_n(self.now, new));
+                known.total += new as u64;
+                self.handoffs += new as u64;
+            }
+        }
+    }
+
+    /// Moves a directory that has become a queue to the names, and one that is none any more to the others.
+    fn classify(&mut self, name: &str) {
+        if let Some(directory) = self.others.remove(name) {
+            if directory.is_one() {
+                if directory.lacks_values() {
+                    self.unread.insert(name.to_owned());
                 }
+                self.names.entry(name.to_owned()).or_default().queue = directory;
+            } else if !directory.is_empty() {
+                self.others.insert(name.to_owned(), directory);
             }
-            let new = known.settle(&self.pools);
-            known.handoffs.extend(std::iter::repeat_n(self.now, new));
-            known.total += new as u64;
-            self.handoffs += new as u64;
-            if !known.is_shown() {
-                self.names.remove(&name);
-            }
+        } else if let Some(known) = self.names.get_mut(name).filter(|known| !known.queue.is_one()) {
+            let directory = known.take_queue();
+            self.unread.remove(name);
+            self.put_aside(directory);
         }
     }
 
@@ -217,22 +222,19 @@ impl Model {
         mem::take(&mut self.unread)
     }
 
-    /// Adds the values that a queue lacks. `None` means that they could not be read.
-    pub(super) fn fill(&mut self, name: String, read: Option<Queue>) {
-        // It has been other data since the read began, so a newer value may be forgotten.
-        if self.unread.contains(&name) || self.queue(&name).is_empty() {
-            return;
-        }
-        let Some(mut read) = read else {
-            self.unread.insert(name);
-            return;
-        };
-        for place in read.clear() {
-            if self.names[&name].queue.lacks_value_of(&place) {
+    /// Adds the values that a directory lacks. They were `read` at `revision` or later, unless that has failed.
+    pub(super) fn fill(&mut self, name: String, read: Option<Queue>, revision: i64) {
+        for place in read.into_iter().flat_map(Queue::into_places) {
+            if self.touch(&name).lacks_value_of(&place, revision) {
                 self.put(&name, place);
             }
         }
         self.settle();
+        if self.names.get(&name).is_some_and(|known| known.queue.lacks_values()) {
+            self.unread.insert(name);
+        } else {
+            self.unread.remove(&name);
+        }
     }
 
     /// Sets the time, and forgets what is too old.
@@ -253,7 +255,7 @@ impl Model {
     }
 
     /// Returns the queue of a name. It is empty if no queue has this name, also if there are other keys below it.
-    pub(crate) fn queue(&self, name: &str) -> &[Place] {
+    pub(crate) fn queue(&self, name: &str) -> &[Box<Place>] {
         self.names.get(name).map_or(&[], |name| name.queue.places())
     }
 
@@ -261,7 +263,7 @@ impl Model {
     pub(crate) fn entries(&self, name: &str) -> Vec<&Place> {
         match self.pool(name) {
             Some(pool) => pool.places().collect(),
-            None => self.queue(name).iter().collect(),
+            None => self.queue(name).iter().map(|place| &**place).collect(),
         }
     }
 

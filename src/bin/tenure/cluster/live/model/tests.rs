@@ -262,7 +262,7 @@ fn other_data_is_in_no_name_however_it_is_laid_out() {
     }
     model.apply(&[gone("wide/item1", 300)]);
     assert!(model.names.is_empty() && model.unread.is_empty());
-    assert_eq!(model.others.keys("wide").count(), 99);
+    assert_eq!(model.others["wide"].places().len(), 99);
 }
 
 #[test]
@@ -289,11 +289,17 @@ fn a_read_of_values_takes_no_newer_value_back() {
     model.apply(&[data("a/x", "old", 5), put("a/1-0", "", 6)]);
     assert_eq!(model.take_unread().len(), 1);
     model.apply(&[gone("a/1-0", 7), data("a/x", "new", 5), put("a/1-0", "", 9)]);
-    model.fill("a".into(), read("old"));
-    for answer in [None, read("new")] {
+    for (answer, revision) in [(read("old"), 6), (None, 9), (read("new"), 9)] {
         assert_eq!(model.take_unread().len(), 1);
-        model.fill("a".into(), answer);
+        model.fill("a".into(), answer, revision);
     }
-    model.fill("a".into(), read("old"));
+    model.fill("a".into(), read("old"), 9);
     assert_eq!(model.queue("a")[0].value.as_deref(), Some("new"));
+}
+
+#[test]
+fn keys_without_a_lease_are_not_read_again_for_each_lock() {
+    let mut model = model();
+    model.apply(&[put("a/data", "x", 5), put("a/1-0", "", 6), gone("a/1-0", 7), put("a/1-0", "", 8)]);
+    assert!(model.take_unread().is_empty());
 }
