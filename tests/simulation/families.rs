@@ -632,7 +632,10 @@ fn fleet_restart() {
 #[test]
 #[ignore = "long"]
 fn fleet_role_change() {
-    simulate(|plan| _ = fleet_logging_in(plan.any_size().later(4_000), 1.7).fault(ALL, 1, RoleChanged));
+    simulate(|plan| {
+        fleet_logging_in(plan.any_size().later(4_000), 1.7).fault(ALL, 1, RoleChanged);
+        plan.with_bad_luck(Logins, 4 * FLEET as u64);
+    });
 }
 
 #[test]
@@ -651,6 +654,7 @@ fn fleet_behind_proxy() {
     simulate(|plan| {
         plan.service.route = Route::Balancer;
         fleet_logging_in(plan.later(4_000), 2.3).fault(ALL, 60_000, Spread).fault(ALL, 1, RoleChanged);
+        plan.with_bad_luck(Logins, 4 * FLEET as u64);
     });
 }
 
