@@ -8,6 +8,7 @@ use crate::common::log::Log;
 use crate::common::port::Port;
 use crate::common::{TestResult, World, on_etcd, soon};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures_util::future::try_join_all;
 use rcgen::KeyPair;
 use tenure::{Session, Viewer};
 
@@ -49,7 +50,7 @@ async fn no_error_shows_the_password_in_an_endpoint() -> TestResult {
     let closed = Port::reserve()?;
     let at = closed.address.to_string();
     let (log, _listening) = Log::of_thread();
-    for typed in [
+    let endpoints = [
         "http://name:s3cret@AT",
         "name:s3cret@s3cret@AT",
         "tcp://name:s3cret@AT",
@@ -61,7 +62,8 @@ async fn no_error_shows_the_password_in_an_endpoint() -> TestResult {
         "http://name:s3cret s3cret@AT",
         "http://name:s3cret^,s3cret@AT",
         "name:s3cret://s3cret@AT",
-    ] {
+    ];
+    let forms = endpoints.into_iter().map(async |typed| {
         let typed = typed.replace("AT", &at);
         let error = soon("it fails", async {
             let client = tenure::connect_client(&typed, || Ok(tenure::connect_options())).await?;
@@ -72,20 +74,24 @@ async fn no_error_shows_the_password_in_an_endpoint() -> TestResult {
         assert!(!said.contains(SECRET), "{typed}: {said}");
         let (_, said) = outcome(&mut tenure(&typed, &["ls", "--json"])).await?;
         assert!(said.contains(&at) && !said.contains(SECRET), "{typed}: {said}");
-    }
+        TestResult::Ok(())
+    });
 
     let typed = format!("http://name:s3cret@{at}");
-    for args in [
+    let commands = [
         &["lock", "name"][..],
         &["observe", "name"],
         &["top", "--json"],
         &[&typed, "ls"],
         &["ls", "a", &typed["http://".len()..]],
         &["--help"],
-    ] {
+    ];
+    let commands = commands.into_iter().map(async |args| {
         let output = soon("it ends", tenure(&typed, args).output()).await?;
         assert!(!format!("{output:?}").contains(SECRET), "{output:?}");
-    }
+        TestResult::Ok(())
+    });
+    tokio::try_join!(try_join_all(forms), try_join_all(commands))?;
     Ok(())
 }
 
