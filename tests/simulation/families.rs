@@ -224,6 +224,10 @@ fn dying() {
         plan.fault(&member, hiccup, fastrand::choice([Frozen, slowness()]).unwrap());
         plan.later(hiccup + fastrand::u64(100..4_000)).fault(&member, LASTING_FAULT, Frozen);
         allow_unlucky_dials(plan.ends_no_term().at_most(IdleInVain, IDLE_BESIDE_SILENCE));
+        // Rarely, the client still takes the member for slow when it hangs.
+        if plan.service.route != Route::Balancer {
+            plan.with_bad_luck(IdleInVain, IDLE_AFTER_SLOW_ANSWERS);
+        }
     });
 }
 
