@@ -26,7 +26,7 @@ pub(crate) fn printable(text: &str) -> Cow<'_, str> {
 /// Lists endpoints for people, with `***` in the place of a user and a password.
 ///
 /// A password may contain any character. A comma in it has split its endpoint, so all is hidden from a scheme to the
-/// last `@` before the next scheme.
+/// last `@` before the next `http://` or `https://`.
 pub(crate) fn masked(endpoints: &[String]) -> String {
     fn scheme(endpoint: &str) -> Option<&str> {
         let (name, _) = endpoint.split_once("://")?;
@@ -36,7 +36,7 @@ pub(crate) fn masked(endpoints: &[String]) -> String {
         Some((user, host)) => format!("{}***@{host}", scheme(user).unwrap_or_default()),
         None => run,
     };
-    let runs = endpoints.chunk_by(|_, next| scheme(next).is_none());
+    let runs = endpoints.chunk_by(|_, next| !matches!(scheme(next), Some("http://" | "https://")));
     runs.map(|run| mask(run.join(", "))).collect::<Vec<_>>().join(", ")
 }
 

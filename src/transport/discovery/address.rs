@@ -136,7 +136,7 @@ mod tests {
         }
 
         #[test]
-        fn no_part_of_a_password_is_shown(scheme in "(https://|tcp://)?", password in "[§1,;:/@#? ]{0,8}") {
+        fn no_part_of_a_password_is_shown(scheme in "(https://|tcp://)?", password in "([§1a,;:/@#? ]|://){0,8}") {
             let endpoints: Vec<_> = split(&format!("{scheme}name:{password}@host:2379,other:2379")).collect();
             let said = format!("{} {:?}", masked(&endpoints), check(&endpoints));
             prop_assert!(!said.contains('§') && said.contains("***@host:2379, other:2379"), "{said}");
