@@ -1,8 +1,8 @@
 //! Whole sessions under random faults, in virtual time. The simulator runs only engines. This also runs what surrounds
 //! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
-//! 1. Valid holds exclude each other, no waiter fails, and no fenced write is applied twice. Work runs only under a
-//!    valid hold, however it behaves.
+//! 1. Valid holds exclude each other, and come in the order of their tokens. No waiter fails, each limit is kept, and no
+//!    fenced write is applied twice. Work runs only under a valid hold, however it behaves.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
 //! 4. Open sessions that do nothing have only their lease, their session key and its watch.
@@ -11,6 +11,7 @@
 //! `TENURE_STORMS` says how many seeds run, from `TENURE_FROM` on. A seed repeats its faults, but not the ids of leases
 //! or the choices of `select!`. So a failure can need several tries. A single seed prints its log.
 
+mod asking;
 mod jobs;
 mod ledger;
 mod services;
@@ -31,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing_subscriber::fmt::format::Writer;
 
-use self::jobs::{JOBS, WRITTEN, work};
+use self::jobs::{WRITTEN, work};
 use self::ledger::{Ledger, UNAVAILABLE, Weather};
 use self::services::{SERVICES, Service, check_losses, serve};
 use self::work::MANNERS;
@@ -84,7 +85,7 @@ async fn run(seed: u64) {
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let tasks_of_etcd = tasks();
     let ledger = Arc::new(Ledger::new(rng.choice([Weather::Outages, Weather::Deletions, Weather::Rewinds]).unwrap()));
-    let jobs = rng.choose_multiple(JOBS, 3);
+    let jobs = jobs::draw(&mut rng);
     let service = rng.choice(SERVICES).unwrap();
     let manner = rng.choice(MANNERS).unwrap();
     tracing::info!(?ledger.weather, ?jobs, ?service, ?manner, "the storm begins");
@@ -104,12 +105,14 @@ async fn run(seed: u64) {
     etcd.jitter(Duration::from_millis(rng.choice([2, 20, 60]).unwrap()), seed);
     ledger.storm.cancel();
     let mut workers = JoinSet::new();
-    for session in sessions.iter().cycle().take(rng.usize(2..8)) {
+    for session in sessions.iter().cycle().take(rng.usize(2..12)) {
         workers.spawn(work(jobs.clone(), session.clone(), ledger.clone(), rng.fork()));
     }
+    // Queues form before the first fault.
+    sleep(Duration::from_secs(rng.u64(..6))).await;
     for _ in 0..rng.u8(1..12) {
         sleep(a_while(&mut rng) / 4).await;
-        strike(&etcd, &client, &sessions[rng.usize(..SESSIONS)], ledger.weather, rng.fork()).await;
+        strike(&etcd, &client, &sessions[rng.usize(..SESSIONS)], &ledger, rng.fork()).await;
     }
     etcd.delete("noise");
     ledger.calm.cancel();
@@ -136,12 +139,15 @@ async fn run(seed: u64) {
 }
 
 /// Causes one fault, and ends it.
-async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, weather: Weather, mut rng: Rng) {
+async fn strike(etcd: &FakeEtcd, client: &Client, session: &Session, ledger: &Ledger, mut rng: Rng) {
     // Most races are near the deadline of a lease.
     let length = if rng.bool() { a_while(&mut rng) } else { session.deadline().remaining() + a_while(&mut rng) / 20 };
     let fault = rng.u8(..11);
     tracing::info!(fault, ?length, session = session.identity(), "a fault begins");
-    match (fault, weather) {
+    if fault <= 2 && ledger.weather != Weather::Outages {
+        ledger.meddled.cancel();
+    }
+    match (fault, ledger.weather) {
         (0, Weather::Deletions) => {
             etcd.expire(session.lease_id());
         }

@@ -6,30 +6,31 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp};
-use tenure::{Error, Guard, MultiGuard, Session};
+use tenure::{Error, Guard, Leadership, Session};
 use tokio::time::{sleep, timeout};
 
 use super::a_while;
-use super::ledger::{ALL, Ledger};
+use super::asking::{EXCLUDING, Held, Kind, PERMITS, Way, ask};
+use super::ledger::{ALL, Ledger, Weather};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Job {
+    /// Asks for one of the [`EXCLUDING`] kinds.
     Lock,
-    Try,
-    Share,
     Permits,
-    Several,
-    Number,
     Campaign,
+    Number,
     Register,
     Join,
     Once,
 }
 
-pub(super) const JOBS: [Job; 10] = {
+/// Returns the jobs of a storm: few, so that the workers meet. Half of them or more are for one queue.
+pub(super) fn draw(rng: &mut Rng) -> Vec<Job> {
     use Job::*;
-    [Lock, Try, Share, Permits, Several, Number, Campaign, Register, Join, Once]
-};
+    let queue = rng.choice([Lock, Permits]).unwrap();
+    [vec![queue; 2], rng.choose_multiple([Lock, Permits, Campaign, Number, Register, Join, Once], 2)].concat()
+}
 
 /// The key of all fenced writes.
 pub(super) const WRITTEN: &str = "written";
@@ -59,56 +60,66 @@ impl Worker {
     async fn run(&mut self, job: Job) -> Option<()> {
         let session = self.session.clone();
         let ledger = self.ledger.clone();
-        let heads = self.rng.bool();
-        let (guard, share) = match job {
-            Job::Lock if heads => (session.mutex("lock").lock().await.unwrap(), ALL),
-            Job::Lock => {
-                let mut ticket = session.mutex("lock").enqueue().await.unwrap();
-                ledger.excuse(session.mutex("lock").request_revocation("").await);
-                (ticket.granted().await.unwrap(), ALL)
-            }
-            Job::Try if heads => (ledger.excuse(session.mutex("lock").try_lock().await)??, ALL),
-            Job::Try => (ledger.excuse(session.mutex("lock").try_lock_for(a_while(&mut self.rng)).await)??, ALL),
-            Job::Share if heads => (session.rwlock("lock").read().await.unwrap(), 1),
-            Job::Share => (session.rwlock("lock").write().await.unwrap(), ALL),
-            Job::Permits => {
-                let permits = self.rng.u32(1..4);
-                (session.semaphore("permits", 4).acquire_many(permits).await.unwrap(), permits * ALL / 4)
-            }
-            Job::Several => {
-                let guards = session.lock_all(["another", "lock"]).await.unwrap();
-                return ledger.excuse(self.hold(Last(guards), ALL).await?.0.unlock().await);
-            }
+        match job {
+            Job::Lock => self.lock("lock", &EXCLUDING).await,
+            Job::Permits => self.lock("permits", &PERMITS).await,
+            Job::Campaign => self.lock("election", &[Kind::Candidate]).await,
             Job::Number => {
                 let number = session.numbers("numbers", 2).take().await.unwrap();
-                return ledger.excuse(self.hold(number, ALL).await?.unlock().await);
+                ledger.excuse(self.hold(number, ALL).await?.unlock().await)
             }
             Job::Once => {
                 let once = session.once("once").keep(Duration::from_secs(5));
-                let slot = ledger.excuse(once.claim(heads.to_string()).await)??;
-                return ledger.excuse(self.hold(slot, ALL).await?.done().await);
+                let slot = ledger.excuse(once.claim(self.rng.bool().to_string()).await)??;
+                ledger.excuse(self.hold(slot, ALL).await?.done().await)
             }
-            Job::Campaign => return self.campaign().await,
             Job::Register => {
                 let key = format!("short/{}", self.rng.u64(..));
                 let registration = ledger.excuse(session.register(key, "1").await)?;
                 self.pause().await;
                 ledger.excuse(registration.update("2").await);
-                return ledger.excuse(registration.withdraw().await);
+                ledger.excuse(registration.withdraw().await)
             }
             Job::Join => {
                 let member = ledger.excuse(session.group("guests").join("1").await)?;
                 self.pause().await;
                 ledger.excuse(member.update("2").await);
-                return ledger.excuse(member.leave().await);
+                ledger.excuse(member.leave().await)
             }
-        };
-        ledger.excuse(self.hold(Box::new(guard), share).await?.unlock().await)
+        }
     }
 
-    async fn campaign(&mut self) -> Option<()> {
-        let term = self.session.election("election").campaign("1").await.unwrap();
-        let term = self.hold(term, ALL).await?;
+    /// Draws a kind and a way to ask. After a call without a hold, the next one follows at once, and so meets the place
+    /// that was just given up.
+    async fn lock(&mut self, name: &str, kinds: &[Kind]) -> Option<()> {
+        for _ in 0..4 {
+            let kind = *self.rng.choice(kinds).unwrap();
+            let way = Way::draw(&mut self.rng);
+            let Some(held) = ask(&self.session, name, kind, way, &self.ledger).await else { continue };
+            let held = self.hold(held, kind.share()).await?;
+            if let Kind::Permits(permits) = kind {
+                self.check_permits(&held, permits).await;
+            }
+            return match held {
+                Held::One(guard) => self.ledger.excuse(guard.unlock().await),
+                Held::Several(guards) => self.ledger.excuse(guards.unlock().await),
+                Held::Term(term) => self.transfer(term).await,
+            };
+        }
+        None
+    }
+
+    /// Checks that the others leave room for as many permits as were asked for, also if nobody needs that room now.
+    async fn check_permits(&self, guard: &Guard, permits: u32) {
+        let queue = self.session.mutex(guard.name()).queue().await.unwrap_or_default();
+        if let Some(own) = queue.iter().find(|entry| entry.token() == guard.token())
+            && self.ledger.weather != Weather::Rewinds
+        {
+            assert_eq!(own.permits(), Some(permits), "{} has other permits", own.key());
+        }
+    }
+
+    async fn transfer(&mut self, term: Leadership) -> Option<()> {
         self.ledger.excuse(term.proclaim("2").await)?;
         match term.transfer_to(self.rng.u8(..3).to_string()).await {
             Err(Error::NotACandidate { .. } | Error::CannotBeAsked { .. }) => None,
@@ -127,6 +138,10 @@ impl Worker {
             2 => hold.run(timeout(time, hold.revocation_requested())).await.map(drop).map_err(Error::from),
             _ => hold.run(sleep(time)).await.map_err(Error::from),
         })?;
+        // Otherwise, shared holds would rarely meet.
+        if share < ALL {
+            sleep(Duration::from_millis(self.rng.u64(..600))).await;
+        }
         Arc::into_inner(hold)
     }
 
@@ -141,15 +156,4 @@ async fn write_once(guard: &Guard, unique: u64) -> tenure::Result<()> {
     let write = Txn::new().when([is_there]).or_else([TxnOp::put(WRITTEN, unique.to_string(), None)]);
     assert!(!guard.txn(write).await?.succeeded(), "a fenced write was applied twice");
     Ok(())
-}
-
-/// Several locks, of which the ledger sees the last.
-struct Last(MultiGuard);
-
-impl Deref for Last {
-    type Target = Guard;
-
-    fn deref(&self) -> &Guard {
-        self.0.guards().last().unwrap()
-    }
 }

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::SystemTime;
 
-use tenure::{Error, Guard, Loss};
+use tenure::{Error, FencingToken, Guard, Loss};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -32,12 +32,16 @@ pub(super) struct Ledger {
     pub(super) weather: Weather,
     /// The faults have begun.
     pub(super) storm: CancellationToken,
+    /// An operator has deleted or restored something.
+    pub(super) meddled: CancellationToken,
     /// The last fault has ended.
     pub(super) calm: CancellationToken,
     pub(super) shutdown: CancellationToken,
     /// The keys that the observer of each session has seen last.
     pub(super) seen: Mutex<HashMap<String, Vec<String>>>,
     holds: Mutex<Vec<(Weak<Hold>, u32)>>,
+    /// The largest token so far, for each name and share.
+    tokens: Mutex<HashMap<(String, u32), FencingToken>>,
     /// The name and the key of each hold under which the work of a service runs.
     pub(super) working: Mutex<Vec<(String, String)>>,
     /// When the last slot of the schedule was due, and when its work has ended.
@@ -75,13 +79,27 @@ impl Ledger {
         assert!(last.is_none_or(|(last, _)| last <= due) || self.weather != Weather::Outages, "a slot is out of order");
     }
 
-    /// Records a hold of a share of its lock, and checks that there is room for it.
+    /// Records a hold of a share of its lock, and checks that it has room and its turn.
     pub(super) fn enter(&self, hold: Arc<Hold>, share: u32) {
         self.holds.lock().unwrap().push((Arc::downgrade(&hold), share));
         let taken: u32 =
             self.valid().iter().filter(|(other, _)| other.name() == hold.name()).map(|(_, share)| share).sum();
         // A holder cannot know at once what an operator has done.
-        assert!(taken <= ALL || self.weather != Weather::Outages, "{} holds without room", hold.key());
+        if !self.meddled.is_cancelled() && hold.is_valid() {
+            assert!(taken <= ALL, "{} holds without room", hold.key());
+            self.check_order(&hold, share);
+        }
+    }
+
+    /// Checks that no hold with a later token came first, unless there is room for both.
+    fn check_order(&self, guard: &Guard, share: u32) {
+        let mut tokens = self.tokens.lock().unwrap();
+        for ((name, other), token) in tokens.iter() {
+            let excludes = name == guard.name() && share + other > ALL;
+            assert!(!excludes || *token < guard.token(), "{name}: token {} holds after {token}", guard.token());
+        }
+        let largest = tokens.entry((guard.name().to_owned(), share)).or_insert(guard.token());
+        *largest = guard.token().max(*largest);
     }
 
     pub(super) fn valid(&self) -> Vec<(Arc<Hold>, u32)> {
