@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, equals, on_etcd, until};
+use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
 use tenure::etcd_client::{Client, ConnectOptions};
 use tenure::{Error, Session, SessionBuilder};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Callers that write beside their holds need the client, the lease and the values of those who wait.
 #[tokio::test]
@@ -108,10 +108,8 @@ async fn hundreds_of_sessions_open_at_once_on_one_connection() -> TestResult {
 async fn a_patient_opening_waits_until_etcd_is_up() -> TestResult {
     on_etcd(async |world: &World| {
         world.etcd.kill(0)?;
-        let begun = Instant::now();
-        let impatient = world.builder().patience(Duration::ZERO).open().await;
+        let impatient = soon("it gives up", world.builder().patience(Duration::ZERO).open()).await;
         assert!(matches!(impatient, Err(Error::Etcd { .. })), "{impatient:?}");
-        assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
         let mut opening = tokio::spawn(world.builder().patience(LONG).open());
         assert!(timeout(Duration::from_secs(3), &mut opening).await.is_err(), "nobody was there");
         world.etcd.restart(0).await?;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{LIMIT, LONG, TestResult, World, equals, on_both, on_etcd, soon, until};
 use futures_util::future::join_all;
 use tenure::{Error, Guard, Loss};
 use tokio::time::{Instant, timeout};
@@ -131,13 +131,15 @@ async fn leaving_and_then_closing_ends_while_etcd_hangs() -> TestResult {
 /// Most of them wait for a turn to send their request, and have no time left for it.
 #[tokio::test]
 async fn a_thousand_tries_of_a_frozen_etcd_send_little_and_leave_nothing() -> TestResult {
-    on_etcd(async |world: &World| {
+    on_both(async |world: &World| {
         let session = world.session().await?;
         let before = world.revision().await;
         let tries: Vec<_> = (0..1_000).map(|n| session.mutex(format!("name/{n}"))).collect();
         world.etcd.pause(0)?;
         let tries = join_all(tries.iter().map(|mutex| mutex.try_lock_for(Duration::from_millis(100))));
-        let outcomes = timeout(Duration::from_secs(3), tries).await;
+        // Only virtual time is independent of the load of the machine.
+        let limit = if world.is_fake() { Duration::from_secs(3) } else { LIMIT };
+        let outcomes = timeout(limit, tries).await;
         world.etcd.resume(0)?;
         assert!(outcomes?.iter().all(Result::is_err), "somebody has heard of etcd");
         until("nothing is left", async || world.keys("name/").await.is_empty()).await;

@@ -11,6 +11,7 @@ mod half_working;
 mod hanging;
 mod large_fleet;
 mod latency;
+mod opening;
 mod rewind;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
