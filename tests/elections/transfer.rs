@@ -8,6 +8,7 @@ use crate::common::etcdctl::Etcdctl;
 use crate::common::proxy::Mode;
 use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, on_etcd, soon, until};
 use tenure::etcd_client::{Client, GetOptions, KeyValue, SortOrder, SortTarget};
+use tenure::testing::FakeEtcd;
 use tenure::{Election, Error, FencingToken, Leadership, Loss, Observation, Session, Ticket};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -616,4 +617,23 @@ async fn a_free_office_costs_no_more_than_before() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// The term has ended by then. Its key must go, although the caller still has the `Leadership`.
+#[tokio::test(start_paused = true)]
+async fn the_next_candidate_leads_if_the_successor_vanishes_at_the_last_moment() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let term = etcd.session(LONG).await?.election("name").campaign("").await?;
+    let chosen = Session::builder(etcd.client().await?).identity("chosen").open().await?;
+    let _successor = chosen.election("name").enqueue("").await?;
+    let mut next = etcd.session(LONG).await?.election("name").enqueue("").await?;
+    // The transaction is on its way for longer than `until` pauses.
+    etcd.latency(Duration::from_millis(200));
+    let vanish = async {
+        until("the term ends", async || !term.is_valid()).await;
+        etcd.expire(chosen.lease_id());
+    };
+    let (transferred, ()) = tokio::join!(term.transfer_to("chosen"), vanish);
+    assert!(matches!(transferred, Err(Error::NotACandidate { .. })), "{transferred:?}");
+    Ok(soon("somebody leads", next.granted()).await?.resign().await?)
 }

@@ -35,6 +35,30 @@ async fn callers_that_ask_during_a_restart_hold_in_their_order() -> TestResult {
     .await
 }
 
+/// On loopback, requests that are sent together mostly arrive in their order anyway.
+#[tokio::test(start_paused = true)]
+async fn callers_keep_their_order_if_requests_overtake_each_other() -> TestResult {
+    const CALLERS: u32 = 20;
+    for seed in 1..=10 {
+        let etcd = FakeEtcd::new();
+        let mutex = etcd.session(Duration::from_secs(10)).await?.mutex("name");
+        let served = Mutex::new(Vec::new());
+        etcd.jitter(Duration::from_millis(5), seed);
+        etcd.kill();
+        let ask = async |caller| {
+            sleep(ROUND_TRIP * caller).await;
+            mutex.with(async |_| served.lock().unwrap().push(caller)).await
+        };
+        let restart = async {
+            sleep(ROUND_TRIP * (CALLERS + 1)).await;
+            etcd.restart();
+        };
+        tokio::join!(soon("all hold", try_join_all((1..=CALLERS).map(ask))), restart).0?;
+        assert_eq!(served.into_inner()?, Vec::from_iter(1..=CALLERS), "seed {seed}");
+    }
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn readers_and_other_names_do_not_wait_for_that_order() -> TestResult {
     let etcd = FakeEtcd::new();

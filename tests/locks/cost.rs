@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{self, Requests, TestResult, World, on_etcd, soon};
+use crate::common::{self, LONG, Requests, TestResult, World, on_etcd, soon};
+use futures_util::future::try_join_all;
+use tenure::Session;
+use tenure::testing::FakeEtcd;
 
 /// As cheap as a bare put and delete: no look, no read, no second commit.
 #[tokio::test]
@@ -148,7 +151,7 @@ async fn a_writer_s_release_costs_each_reader_one_read_at_most() -> TestResult {
 async fn each_of_many_hand_overs_deletes_its_key_once() -> TestResult {
     on_etcd(async |world: &World| {
         // The names of one session would share their requests.
-        let sessions = futures_util::future::try_join_all((0..25).map(|_| world.session())).await?;
+        let sessions = try_join_all((0..25).map(|_| world.session())).await?;
         let before = world.settled_requests(25.0).await;
         let mut visits = tokio::task::JoinSet::new();
         for n in 0..50 {
@@ -260,4 +263,29 @@ async fn a_hundred_waiters_of_a_session_cost_two_watches() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// If each waiter watched all keys before it, a release would wake the whole queue.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_watches_at_most_two_predecessors() -> TestResult {
+    /// Lets 30 sessions wait behind a holder. Each may have so many `other` watches.
+    async fn check<G>(other: usize, wait: impl AsyncFn(&Session) -> tenure::Result<G>) -> TestResult {
+        let etcd = FakeEtcd::new();
+        let _held = wait(&etcd.session(LONG).await?).await?;
+        let sessions = try_join_all((0..30).map(|_| etcd.session(LONG))).await?;
+        let watches = tokio::select! {
+            _ = try_join_all(sessions.iter().map(|session| wait(session))) => panic!("they do not wait"),
+            watches = async {
+                // Some watches begin only when the wait has lasted.
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                etcd.watches()
+            } => watches,
+        };
+        assert!(watches <= (1 + sessions.len()) * (other + 2), "{watches} watches");
+        Ok(())
+    }
+    // Its session key and its own keys. A candidate also watches for requests to give way.
+    check(2, async |session| session.mutex("name").lock().await).await?;
+    check(2, async |session| session.rwlock("name").write().await).await?;
+    check(3, async |session| session.election("name").campaign("").await).await
 }

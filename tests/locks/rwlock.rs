@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, holds, on_etcd, sessions, shared, soon, until, waits};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
+use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Loss, RwLock, Waiter};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// The shortest that etcd grants.
 const SHORT: Duration = Duration::from_secs(2);
@@ -419,4 +421,32 @@ async fn a_reader_that_cannot_renew_loses_its_hold_in_time() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// The places of a session share what they have listed. A reader lists only writers, so its list does not show that
+/// the readers are gone.
+#[tokio::test(start_paused = true)]
+async fn a_writer_waits_for_a_reader_that_its_session_has_not_listed() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let theirs = etcd.session(LONG).await?.rwlock("name");
+    let reading = theirs.read().await?;
+    let mut between = Vec::new();
+    for _ in 0..6 {
+        between.push(theirs.enqueue_write().await?);
+    }
+    let session = etcd.session(LONG).await?;
+    let first = session.rwlock("name").enqueue_write().await?;
+    let mut reader = session.rwlock("name").enqueue_read().await?;
+    let mut writer = session.mutex("name").enqueue().await?;
+    assert!(timeout(SHORT, writer.granted()).await.is_err());
+
+    // `first` then lists only its nearest predecessors, and the session forgets the holder.
+    drop(between.pop());
+    assert!(timeout(SHORT, writer.granted()).await.is_err());
+    drop(first);
+    drop(between);
+    holds(&mut reader).await?.unlock().await?;
+    assert!(timeout(SHORT, writer.granted()).await.is_err(), "a writer holds beside a reader");
+    reading.unlock().await?;
+    Ok(holds(&mut writer).await?.unlock().await?)
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::common::{TestResult, World, on_etcd, soon};
+use crate::common::{TestResult, World, on_etcd, soon, until};
 use crate::once::logged;
 use futures_util::future::try_join_all;
 use tenure::testing::FakeEtcd;
@@ -156,5 +156,21 @@ async fn bad_input_and_a_closed_session_are_errors_at_once() -> TestResult {
     let waiting =
         tokio::spawn(async move { job.at(times, CancellationToken::new(), async move |_| Err(name.clone())).await });
     assert!(matches!(soon("it ends", waiting).await?, Err(Error::Closed)));
+    Ok(())
+}
+
+/// A schedule that waits wakes up at the end of each slot, to report it.
+#[tokio::test(start_paused = true)]
+async fn a_waiting_schedule_keeps_its_place_while_slots_pass() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let mutex = etcd.session(HOUR).await?.mutex("report");
+    let held = mutex.lock().await?;
+    let mut schedule = report(&etcd).await?.claim_every(10 * SECOND)?;
+    let claiming = tokio::spawn(async move { schedule.next().await });
+    until("it waits", async || mutex.queue().await.unwrap().len() == 2).await;
+    let _later = mutex.enqueue().await?;
+    sleep(25 * SECOND).await;
+    held.unlock().await?;
+    assert!(soon("it comes before the later caller", claiming).await??.is_some());
     Ok(())
 }

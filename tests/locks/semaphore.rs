@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, holds, on_etcd, sessions, shared, short, soon, until, waits};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
+use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Kind, Loss, Semaphore, Session, Waiter};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
@@ -485,4 +486,19 @@ async fn the_largest_semaphore_has_no_permit_too_many() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// A call can take over the place that an earlier one has just given up. That place must be for as many permits.
+#[tokio::test(start_paused = true)]
+async fn a_call_for_three_permits_does_not_take_over_a_place_for_one() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let theirs = etcd.session(LONG).await?.semaphore("name", 3);
+    let ours = etcd.session(LONG).await?.semaphore("name", 3);
+    let (two, one) = (theirs.acquire_many(2).await?, theirs.acquire().await?);
+    drop(ours.enqueue().await?);
+    let mut three = ours.enqueue_many(3).await?;
+    one.unlock().await?;
+    waits(&mut three).await;
+    two.unlock().await?;
+    Ok(holds(&mut three).await?.unlock().await?)
 }

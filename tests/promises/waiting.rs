@@ -129,6 +129,28 @@ fn a_call_fails_at_its_limit_if_etcd_stays_away() {
 }
 
 #[test]
+fn the_wait_for_an_answer_counts_towards_the_limit() {
+    const LIMIT: Duration = Duration::from_secs(3);
+    in_memory(without_limit, async |call| {
+        let stage = Stage::new(call, Options { limit: LIMIT, ..USUAL }).await;
+        let _rival = start_rival(&stage).await;
+        // Readers do not wait for each other.
+        let _writer = match call.name.contains("read") {
+            true => Some(stage.rival().await.caller.rwlock().enqueue_write().await.unwrap()),
+            false => None,
+        };
+        stage.fake().freeze();
+        let begun = Instant::now();
+        let running = stage.start();
+        sleep(LIMIT - SECOND).await;
+        stage.fake().resume();
+        let returned = stage.within(SECOND + ROUND_TRIP, "it returns", running).await.unwrap();
+        assert_eq!(format!("{returned:?}"), "Ok(None)");
+        assert!(begun.elapsed() >= LIMIT);
+    });
+}
+
+#[test]
 fn a_stream_that_has_ended_may_be_polled_again() {
     let exception = |call: &Call| (call.kind != Kind::Stream).then_some("it returns no stream");
     in_memory(exception, async |call| {
