@@ -3,10 +3,11 @@
 use std::future::pending;
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, soon};
+use crate::common::{LONG, TestResult, soon, until};
+use futures_util::FutureExt as _;
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Role, Session};
-use tokio::time::{sleep, timeout};
+use tokio::time::{advance, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const LATENCY: Duration = Duration::from_millis(10);
@@ -67,5 +68,18 @@ async fn a_role_ends_with_its_term_although_etcd_is_silent() -> TestResult {
     soon("it resigns", term.lost()).await;
     assert!(election.term().is_none());
     timeout(LATENCY, role.wait_for(|role| *role == Role::Unknown)).await??;
+    Ok(())
+}
+
+/// A probe on another thread asks while the runtime is stuck.
+#[tokio::test(start_paused = true)]
+async fn a_term_ends_at_its_deadline_although_no_task_runs() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let election = etcd.session(LONG).await?.election("office");
+    tokio::spawn(election.clone().run("", CancellationToken::new(), |_| pending()));
+    until("it leads", async || election.term().is_some()).await;
+    // The first poll moves the clock, and lets no other task run.
+    advance(LONG).now_or_never();
+    assert!(election.term().is_none());
     Ok(())
 }

@@ -8,9 +8,9 @@ use crate::common::etcdctl::Etcdctl;
 use crate::common::log::Log;
 use crate::common::{TestResult, World, equals, on_both, on_etcd, until};
 use futures_util::FutureExt as _;
-use tenure::Election;
 use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
+use tenure::{Election, Leadership};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -230,6 +230,8 @@ async fn a_leader_waits_two_seconds_at_most_for_a_best_candidate_that_has_crashe
 #[derive(Clone, Copy, Debug)]
 enum Failing {
     StepsDown,
+    /// A health check steps down, and the work of `try_run` then returns an error.
+    FailsAtEnding,
     Returns,
     /// The process ends with an error, and is started again.
     Restarts,
@@ -254,6 +256,18 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
         let shutdown = CancellationToken::new();
         match failing {
             Failing::StepsDown | Failing::Returns => election.clone().run("", shutdown, work).await?,
+            Failing::FailsAtEnding => {
+                let fail = async |term: Arc<Leadership>| {
+                    let checked = election.clone();
+                    tokio::spawn(async move {
+                        sleep(after).await;
+                        checked.step_down().await
+                    });
+                    term.ending().cancelled().await;
+                    Err::<(), ()>(())
+                };
+                let _ = election.clone().grace(BRIEF).try_run("", shutdown, fail).await?;
+            }
             Failing::Finishes => {
                 let _ = election.clone().try_run("", shutdown, |_| sleep(after).unit_error()).await?;
             }
@@ -289,6 +303,7 @@ async fn keep_failing(election: Election, failing: Failing, after: Duration) -> 
 async fn preferred_replicas_that_keep_failing_let_the_standby_lead() -> TestResult {
     for failing in [
         Failing::StepsDown,
+        Failing::FailsAtEnding,
         Failing::Returns,
         Failing::Restarts,
         Failing::ShutsDown,

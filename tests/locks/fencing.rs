@@ -351,3 +351,18 @@ async fn a_key_that_was_put_back_verifies_no_hold() -> TestResult {
     assert!(matches!(guard.verify().await, Err(Error::Lost(Loss::Deleted))));
     Ok(())
 }
+
+/// The user's own transaction may still arrive, whatever has become of other writes.
+#[tokio::test(start_paused = true)]
+async fn a_hold_does_not_pass_in_memory_once_its_condition_was_given_out() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(LONG).await?;
+    let names = ["first", "last"];
+    for name in names {
+        let held = session.lock_all(names).await?;
+        let _conditions = held.compares();
+        held.txn(put("work", "1")).await?;
+        assert!(!passes_in_memory(&etcd, held, session.mutex(name).enqueue().await?).await?);
+    }
+    Ok(())
+}

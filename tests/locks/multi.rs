@@ -381,3 +381,19 @@ async fn names_with_keys_further_down_take_one_round_trip_each() -> TestResult {
     assert!(begun.elapsed() <= 70 * round_trip, "{:?}, with round trips of {round_trip:?}", begun.elapsed());
     Ok(guards.unlock().await?)
 }
+
+#[tokio::test(start_paused = true)]
+async fn any_that_is_lost_during_the_wait_is_locked_anew() -> TestResult {
+    for lost in ["a", "b", "c"] {
+        let etcd = FakeEtcd::new();
+        let (one, other) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+        let held = other.mutex("d").lock().await?;
+        let waiting = tokio::spawn(async move { one.lock_all(["a", "b", "c", "d"]).await });
+        until("it queues", async || other.mutex("d").queue().await.unwrap().len() == 2).await;
+        assert!(etcd.delete(other.mutex(lost).queue().await?[0].key()));
+        until("it begins again", async || other.mutex(lost).queue().await.unwrap().len() == 1).await;
+        held.unlock().await?;
+        soon("it holds", waiting).await??.verify().await?;
+    }
+    Ok(())
+}
