@@ -4,7 +4,7 @@ use crate::cluster::Direction::{self, *};
 use crate::cluster::Fault::{self, *};
 use crate::cluster::{Kind, MEMBERS};
 use crate::figure::Figure::*;
-use crate::plan::{Load, Plan, Route};
+use crate::plan::{Load, Plan, Route, Unlucky};
 use crate::simulate;
 use crate::world::Millis;
 
@@ -84,7 +84,8 @@ fn survives(plan: &mut Plan, idle: Millis) {
 /// 2,187 times, take long enough for jeopardy, but cost no lease.
 fn allow_unlucky_dials(plan: &mut Plan) {
     if plan.service.route == Route::Balancer {
-        plan.with_bad_luck(IdleInVain, 10_000).with_bad_luck(Jeopardy, 2).with_bad_luck(TermsLost, 1);
+        plan.with_bad_luck(IdleInVain, 10_000);
+        plan.with_bad_luck_in(Unlucky::Hundredth, Jeopardy, 2).with_bad_luck_in(Unlucky::Hundredth, TermsLost, 1);
     }
 }
 
@@ -627,7 +628,7 @@ fn fleet_restart() {
     simulate(|plan| {
         crash(fleet_logging_in(plan.any_size().later(4_000), 1.3), ALL, up_to(2_000));
         if plan.members > 1 {
-            plan.with_bad_luck(Logins, 4 * FLEET as u64);
+            plan.with_bad_luck_in(Unlucky::NoMajority, Logins, 4 * FLEET as u64);
         }
     });
 }

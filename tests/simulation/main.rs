@@ -37,7 +37,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::{filter::Targets, prelude::*};
 
 use crate::figure::Figure;
-use crate::plan::Plan;
+use crate::plan::{Plan, Unlucky};
 use crate::world::{WORLD, figures, now};
 
 fn setting(variable: &str) -> Option<u64> {
@@ -83,8 +83,9 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
         let figures = figures();
         println!("hash: {:x}", WORLD.hash.lock().unwrap().finish());
         println!("figures: {}", serde_json::to_string(&*figures).unwrap());
-        let usual = plan.usual_bounds.iter().map(|(name, most)| (name, figures.get(name) <= Some(most)));
-        println!("usual bounds kept: {}", serde_json::to_string(&BTreeMap::from_iter(usual)).unwrap());
+        let usual =
+            plan.usual_bounds.iter().map(|(name, (most, share))| (name, share, figures.get(name) <= Some(most)));
+        println!("usual bounds kept: {}", serde_json::to_string(&Vec::from_iter(usual)).unwrap());
         let broken = plan.bounds.iter().filter(|(name, most)| figures.get(*name) > Some(most));
         let broken: Vec<_> =
             broken.map(|(name, most)| format!("{name:?} is {}, above {most}", figures[name])).collect();
@@ -92,18 +93,12 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
     });
 }
 
-/// Returns how many of so many `seeds` may break a usual bound: a quarter, and two more, because a few seeds prove
-/// little. If one seed in ten breaks the bound, five seeds fail once in 2,000 times, and 100 seeds next to never.
-fn most_unlucky(seeds: usize) -> usize {
-    seeds / 4 + 2
-}
-
 /// Prints the mean and the largest value of each figure. Fails if a seed fails, or if too many break a usual bound.
 fn run_family(test: &str) {
     let first = setting("TENURE_SEED").unwrap_or(1);
     let runs = setting("TENURE_RUNS").unwrap_or(1).div_ceil(if test.contains("::fleet_") { 20 } else { 1 });
     let mut values = BTreeMap::<Figure, Vec<(u64, u64)>>::new();
-    let mut usual_bounds = BTreeMap::<Figure, Vec<(bool, u64)>>::new();
+    let mut usual_bounds = BTreeMap::<(Figure, Unlucky), Vec<(bool, u64)>>::new();
     let mut failures = String::new();
     let command = format!("cargo test --test simulation -- --exact {test} --include-ignored --nocapture");
     for seed in first..first + runs {
@@ -113,10 +108,10 @@ fn run_family(test: &str) {
         for (name, value) in figures.into_iter().filter(|(_, value)| *value > 0) {
             values.entry(name).or_default().push((value, seed));
         }
-        let kept: BTreeMap<Figure, bool> =
-            serde_json::from_str(printed(&output, "usual bounds kept: ").unwrap_or("{}")).unwrap();
-        for (name, is_kept) in kept {
-            usual_bounds.entry(name).or_default().push((is_kept, seed));
+        let kept: Vec<(Figure, Unlucky, bool)> =
+            serde_json::from_str(printed(&output, "usual bounds kept: ").unwrap_or("[]")).unwrap();
+        for (name, share, is_kept) in kept {
+            usual_bounds.entry((name, share)).or_default().push((is_kept, seed));
         }
         if !output.status.success() {
             let why = String::from_utf8_lossy(&output.stderr);
@@ -129,11 +124,11 @@ fn run_family(test: &str) {
         let name = format!("{name:?}");
         println!("{test:26} {name:20} mean {mean:9.2}  most {most:6}  seed {seed}");
     }
-    for (name, seeds) in &usual_bounds {
+    for ((name, share), seeds) in &usual_bounds {
         let unlucky: Vec<_> = seeds.iter().filter(|(is_kept, _)| !is_kept).map(|(_, seed)| seed).collect();
         let summary = format!("{name:?} is above its usual bound in {} of {} seeds", unlucky.len(), seeds.len());
         println!("{test:26} {summary} {unlucky:?}");
-        if unlucky.len() > most_unlucky(seeds.len()) {
+        if unlucky.len() > share.most_of(seeds.len()) {
             failures += &format!("{summary}\n    TENURE_REPLAY={} TENURE_LOG=debug {command}\n", unlucky[0]);
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::cluster::{Fault, MEMBERS};
 use crate::figure::Figure::{self, *};
 use crate::world::Millis;
@@ -74,6 +76,29 @@ pub(crate) struct Event {
     pub(crate) fault: Fault,
 }
 
+/// How many seeds of a family may break a usual bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Unlucky {
+    /// A quarter, and two more, because a few seeds prove little. If one seed in ten breaks the bound, five seeds fail
+    /// once in 2,000 times, and 100 seeds next to never.
+    Quarter,
+    /// The same, but no majority of three seeds or more. If one seed in twelve breaks the bound, four seeds fail once in
+    /// 460 times.
+    NoMajority,
+    /// One in each hundred, rounded up.
+    Hundredth,
+}
+
+impl Unlucky {
+    pub(crate) fn most_of(self, seeds: usize) -> usize {
+        match self {
+            Self::Quarter => seeds / 4 + 2,
+            Self::NoMajority => (seeds / 2).clamp(2, Self::Quarter.most_of(seeds)),
+            Self::Hundredth => seeds.div_ceil(100),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) service: Service,
@@ -89,7 +114,7 @@ pub(crate) struct Plan {
     /// The largest value that each of these figures may have.
     pub(crate) bounds: BTreeMap<Figure, u64>,
     /// Tighter bounds, which a few seeds of a family may break.
-    pub(crate) usual_bounds: BTreeMap<Figure, u64>,
+    pub(crate) usual_bounds: BTreeMap<Figure, (u64, Unlucky)>,
 }
 
 impl Plan {
@@ -139,8 +164,13 @@ impl Plan {
 
     /// Lets a few seeds exceed the present bound of `figure`, up to `most`. Most seeds still have to keep that bound.
     pub(crate) fn with_bad_luck(&mut self, figure: Figure, most: u64) -> &mut Self {
+        self.with_bad_luck_in(Unlucky::Quarter, figure, most)
+    }
+
+    /// Does the same for another share of the seeds.
+    pub(crate) fn with_bad_luck_in(&mut self, share: Unlucky, figure: Figure, most: u64) -> &mut Self {
         assert!(!NEVER.contains(&figure), "no luck excuses {figure:?}");
-        self.usual_bounds.insert(figure, self.bounds[&figure]);
+        self.usual_bounds.insert(figure, (self.bounds[&figure], share));
         self.at_most(figure, most)
     }
 
