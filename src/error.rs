@@ -111,7 +111,7 @@ pub enum Error {
     /// etcd refused the request, or could not be reached.
     Etcd {
         /// The gRPC status code, such as 7 for permission denied or 14 for unavailable. It is 2 (unknown) if there is
-        /// none.
+        /// none. A final refusal has etcd's code also behind `grpc-proxy`, which drops it.
         code: i32,
         /// The text of this error: where it happened, if that is known, and what etcd or the connection reported.
         message: String,
@@ -208,7 +208,7 @@ pub enum Loss {
 impl From<etcd_client::Error> for Error {
     fn from(error: etcd_client::Error) -> Self {
         let code = match &error {
-            etcd_client::Error::GRpcStatus(status) => i32::from(status.code()),
+            etcd_client::Error::GRpcStatus(status) => i32::from(status::code_of(status)),
             etcd_client::Error::InvalidUri(_) | etcd_client::Error::InvalidArgs(_) => {
                 return Self::InvalidOption { option: "endpoints", reason: error.to_string() };
             }

@@ -36,8 +36,8 @@ const DENIED: &str = "etcdserver: permission denied";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
-/// The whole texts with which etcd refuses a request. Their codes do not count: they differ between versions, and
-/// etcd's `grpc-proxy` drops them.
+/// The whole texts with which etcd refuses a request for now. Their codes do not count: they differ between versions,
+/// and etcd's `grpc-proxy` drops them.
 const REFUSALS: &[(&str, Verdict)] = &[
     ("etcdserver: no leader", Again),
     ("etcdserver: not capable", Again),
@@ -52,22 +52,35 @@ const REFUSALS: &[(&str, Verdict)] = &[
     ("auth: revision in header is old", Reauthenticate),
     ("etcdserver: requested lease not found", NoLease),
     ("etcdserver: mvcc: database space exceeded", Exhausted),
-    ("etcdserver: authentication failed, invalid user ID or password", Never),
-    ("etcdserver: authentication is not enabled", Never),
-    ("etcdserver: corrupt cluster", Never),
-    ("etcdserver: duplicate key given in txn request", Never),
-    ("etcdserver: invalid sort option", Never),
-    ("etcdserver: key is not provided", Never),
-    ("etcdserver: key not found", Never),
-    ("etcdserver: lease is provided", Never),
-    (DENIED, Never),
-    (TOO_LARGE, Never),
-    ("etcdserver: too large lease TTL", Never),
-    (TOO_MANY_OPERATIONS, Never),
-    ("etcdserver: user name is empty", Never),
-    ("etcdserver: user name not found", Never),
-    ("etcdserver: value is provided", Never),
 ];
+
+/// The whole texts of the refusals that are final, each with the code that etcd gives it.
+const FINAL_REFUSALS: &[(&str, Code)] = &[
+    ("etcdserver: authentication failed, invalid user ID or password", Code::InvalidArgument),
+    ("etcdserver: authentication is not enabled", Code::FailedPrecondition),
+    ("etcdserver: corrupt cluster", Code::DataLoss),
+    ("etcdserver: duplicate key given in txn request", Code::InvalidArgument),
+    ("etcdserver: invalid sort option", Code::InvalidArgument),
+    ("etcdserver: key is not provided", Code::InvalidArgument),
+    ("etcdserver: key not found", Code::InvalidArgument),
+    ("etcdserver: lease is provided", Code::InvalidArgument),
+    (DENIED, Code::PermissionDenied),
+    (TOO_LARGE, Code::InvalidArgument),
+    ("etcdserver: too large lease TTL", Code::OutOfRange),
+    (TOO_MANY_OPERATIONS, Code::InvalidArgument),
+    ("etcdserver: user name is empty", Code::InvalidArgument),
+    ("etcdserver: user name not found", Code::FailedPrecondition),
+    ("etcdserver: value is provided", Code::InvalidArgument),
+];
+
+/// Returns the code of a status. A final refusal gets the code back that `grpc-proxy` has dropped, so that no caller
+/// takes it for an outage.
+pub(super) fn code_of(status: &Status) -> Code {
+    match status.code() {
+        Code::Unknown => final_refusal(status.message()).unwrap_or(Code::Unknown),
+        code => code,
+    }
+}
 
 /// Judges a failed call.
 pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
@@ -140,7 +153,14 @@ pub(super) fn causes(status: &Status) -> impl Iterator<Item = &(dyn StdError + '
     iter::successors(status.source(), |&cause| cause.source())
 }
 
+fn final_refusal(message: &str) -> Option<Code> {
+    FINAL_REFUSALS.iter().find(|(text, _)| *text == message).map(|(_, code)| *code)
+}
+
 fn refusal(message: &str) -> Option<Verdict> {
+    if final_refusal(message).is_some() {
+        return Some(Never);
+    }
     REFUSALS.iter().find(|(text, _)| *text == message).map(|(_, verdict)| *verdict)
 }
 

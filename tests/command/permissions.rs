@@ -1,12 +1,17 @@
 //! The permissions that the guide names suffice for every operation, and none of them can be left out.
 
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 use std::{fs, io};
 
-use crate::common::command::{program, tenure};
+use crate::common::command::{Running, program, tenure};
+use crate::common::grpc_proxy::GrpcProxy;
+use crate::common::mesh::{Fate, Mesh, Says};
 use crate::common::tools::TENURE;
 use crate::common::{self, LONG, TestResult, World, on, soon, until};
+use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use tenure::etcd_client::{Client, Permission, PermissionType, RoleRevokePermissionOptions};
 use tenure::testing::Etcd;
@@ -14,6 +19,7 @@ use tenure::{Error, Observation, Session, SessionBuilder, Viewer};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
+use tonic::Code;
 
 const PERMISSION_DENIED: i32 = 7;
 
@@ -342,4 +348,68 @@ async fn the_command_asks_for_a_password_at_a_terminal() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// The proxy drops the codes of etcd's refusals.
+#[tokio::test]
+async fn a_denial_behind_grpc_proxy_is_no_outage() -> TestResult {
+    with_role(async |world, mut root| {
+        set(&mut root, [Access { read: true, write: false }, Access { read: false, write: false }]).await?;
+        let holder = Session::builder(root).identity("worker").ttl(LONG).patience(LONG).open().await?;
+        let _held = (holder.mutex("name/a").lock().await?, holder.election("name/e").campaign("").await?);
+        let proxy = GrpcProxy::start(&world.etcd.endpoints(), world.etcd.dir()).await?;
+        let command = |args: &[&str]| {
+            let mut command = tenure(world, args);
+            command.env("ETCDCTL_ENDPOINTS", &proxy.endpoint).env("ETCDCTL_USER", "user:secret");
+            command
+        };
+        for args in [&["ls", "name/"][..], &["show", "name/a"], &["top", "name/", "--json", "--count=1"]] {
+            let output = soon("it ends", command(args).output()).await?;
+            assert!(output.status.success() && str::from_utf8(&output.stdout)?.contains("worker"), "{output:?}");
+        }
+        let mut serve = Running::start(command(&["serve", "name/", "--listen=127.0.0.1:0"]))?;
+        let url = serve.line().await?;
+        let queues = common::get(url.trim_start_matches("http://").trim_end_matches('/'), "/api/queues").await?;
+        assert!(queues.contains("worker"), "{queues}");
+
+        for args in [["ls", "other/"], ["show", "other"], ["observe", "other"]] {
+            let output = soon("it ends", command(&args).output()).await?;
+            assert_eq!(output.status.code(), Some(1), "{output:?}");
+            assert!(str::from_utf8(&output.stderr)?.contains(r#"denied (asked for "other/")"#), "{output:?}");
+        }
+        let options = || Ok(tenure::connect_options().with_user("user", "secret"));
+        let viewer = Viewer::new(tenure::connect_client(&proxy.endpoint, options).await?);
+        assert_eq!(viewer.candidates("name/e").await?.len(), 1);
+        assert!(is_denied(&viewer.queue("other").await.unwrap_err()));
+        Ok(holder.close().await?)
+    })
+    .await
+}
+
+/// The lists leave out what the user may not read. They must not do so with what etcd could not tell.
+#[tokio::test]
+async fn an_outage_at_any_read_of_a_list_is_an_error() -> TestResult {
+    let world = World::start().await?;
+    let nested = common::opened(|| world.builder().namespace("nested/").ttl(LONG)).await?;
+    let _term = nested.election("name").campaign("").await?;
+    // Returns whether the command has met the outage, which begins after so many reads.
+    let meets_outage = async |reads: usize| -> TestResult<bool> {
+        let proxy = Mesh::start(&world.etcd.endpoints()[0]).await?;
+        let count = Arc::new(AtomicUsize::new(0));
+        let counted = count.clone();
+        proxy.follow(move |path| {
+            let fails = path.contains(".KV/") && counted.fetch_add(1, SeqCst) >= reads;
+            // As `grpc-proxy` says it.
+            fails.then_some((Says::Status(Code::Unknown, "etcdserver: no leader"), Fate::Dropped))
+        });
+        let output =
+            soon("it ends", tenure(&world, &["ls"]).env("ETCDCTL_ENDPOINTS", &proxy.endpoint).output()).await?;
+        // One or two reads can be hedges of a read that is answered. A read that fails is tried five times.
+        let has_met = count.load(SeqCst) >= reads + 5;
+        assert!(!has_met || output.status.code() == Some(69), "after {reads} reads: {output:?}");
+        Ok(has_met)
+    };
+    let met = try_join_all((0..12).map(&meets_outage)).await?;
+    assert!(met.contains(&true), "{met:?}");
+    Ok(())
 }

@@ -285,8 +285,12 @@ fn after(key: &[u8]) -> Vec<u8> {
 
 /// Adds the first key of a range to the error if a permission is missing. etcd names none.
 fn naming(key: &[u8]) -> impl Fn(Error) -> Error {
+    // `grpc-proxy` drops the code.
+    let is_denied = |status: &Status| {
+        status.code() == Code::PermissionDenied || status.message() == "etcdserver: permission denied"
+    };
     move |error| match error {
-        Error::GRpcStatus(status) if status.code() == Code::PermissionDenied => {
+        Error::GRpcStatus(status) if is_denied(&status) => {
             let asked = if key == [0] { "all keys".to_owned() } else { format!("{:?}", String::from_utf8_lossy(key)) };
             Status::permission_denied(format!("{} (asked for {asked})", status.message())).into()
         }
