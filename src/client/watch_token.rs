@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::requests::Requests;
 use crate::backoff::Delays;
-use crate::error::{is_denial, is_stale_token};
+use crate::error::{Result, is_denial, is_stale_token};
 
 /// How long a new token is certainly valid.
 const LEAST_TOKEN_LIFETIME: Duration = Duration::from_secs(1);
@@ -27,7 +27,8 @@ impl WatchToken {
     }
 
     /// Prepares the next stream: backs off, and logs in if an expired token can explain `why` the last one broke.
-    pub(crate) async fn recover(&mut self, requests: &Requests, why: &str, delays: &mut Delays) {
+    /// Returns an error if etcd refuses the login for good.
+    pub(crate) async fn recover(&mut self, requests: &Requests, why: &str, delays: &mut Delays) -> Result<()> {
         let needs_login = is_stale_token(why) || is_denial(why);
         // Other requests have found the token expired, too. After a pause, their login would be over, and this a second
         // one.
@@ -35,14 +36,16 @@ impl WatchToken {
             requests.outage.back_off(delays).await;
         }
         if !needs_login {
-            return;
+            return Ok(());
         }
+        let login = requests.log_in().await;
         // If etcd refuses the login for good, no token is better than this one.
-        let is_best = requests.log_in().await.unwrap_or(true);
+        let is_best = matches!(login, Ok(true) | Err(_));
         if is_best {
             self.fresh_until = Some(Instant::now() + LEAST_TOKEN_LIFETIME);
         } else {
             requests.outage.back_off(delays).await;
         }
+        login.map(drop)
     }
 }

@@ -1,16 +1,19 @@
 //! Users and passwords, while authentication is off, when it is switched on, when a password changes, and after a restore.
 
-use std::process::Output;
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::common::command::Running;
+use crate::common::log::Log;
 use crate::common::mesh::{Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
-use crate::common::{self, LONG, TestResult, World, on_etcd, secured, soon, until};
+use crate::common::{self, LONG, TestResult, World, equals, on_etcd, secured, soon, until};
 use futures_util::future::try_join_all;
 use tenure::testing::Etcd;
-use tenure::{Error, Loss, Observation, Session, SessionBuilder, Viewer};
+use tenure::{Error, Loss, Observation, Role, Session, SessionBuilder, Viewer};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio_stream::StreamExt as _;
 
 /// Takes a lock as whoever has this password.
@@ -182,5 +185,92 @@ async fn a_database_that_stalls_causes_no_login() -> TestResult {
     member.suffer(Sickness::default());
     until("an answer", read).await;
     assert_eq!(logins(&world).await, before);
+    Ok(())
+}
+
+const REFUSED: &str = "the session is refused";
+
+async fn change_password(session: &Session, password: &str) -> TestResult {
+    session.client().user_change_password("user", password).await?;
+    Ok(())
+}
+
+async fn restart(world: &World) -> TestResult {
+    world.etcd.kill(0)?;
+    Ok(world.etcd.restart(0).await?)
+}
+
+#[tokio::test]
+async fn whatever_follows_etcd_tells_of_a_refused_login() -> TestResult {
+    let (log, _listening) = Log::of_thread();
+    let warnings =
+        async || log.written().lines().filter(|line| line.contains(REFUSED) && line.contains("password")).count();
+    let world = World::start().await?;
+    let root = root_session(&world, secured::options()).await?;
+    let options = secured::options().with_user("user", "user");
+    let session = SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).patience(LONG).open().await?;
+    let give = async |password: &str| session.client().update_user(Some(("user".into(), password.into()))).await;
+    let mut leaders = session.election("ours/e").observe().await?;
+    let mut role = session.election("ours/e").role();
+    let mut members = session.group("ours/g").observe().await?;
+    soon("nobody leads", leaders.next()).await.unwrap()?;
+    soon("no members", members.next()).await.unwrap()?;
+
+    // An ordinary restart ends nothing.
+    restart(&world).await?;
+    let _term = root.election("ours/e").campaign("").await?;
+    soon("a leader", leaders.next()).await.unwrap()?;
+    soon("it follows", role.wait_for(|role| matches!(role, Role::Following(Some(_))))).await?;
+    assert!(!log.written().contains(REFUSED), "{}", log.written());
+
+    change_password(&root, "second").await?;
+    restart(&world).await?;
+    let refusal = soon("the observer ends", leaders.next()).await.unwrap().unwrap_err();
+    assert!(refusal.to_string().contains("password") && leaders.next().await.is_none(), "{refusal}");
+    soon("no role", role.wait_for(|role| *role == Role::Unknown)).await?;
+    equals("warnings", 1, warnings).await;
+    let member = root.group("ours/g").join("").await?;
+    give("second").await?;
+    soon("it follows again", role.wait_for(|role| matches!(role, Role::Following(Some(_))))).await?;
+    assert_eq!(soon("a member", members.next()).await.unwrap()?.len(), 1);
+
+    // Without a restart, the watch goes on, and the read after its event fails.
+    change_password(&root, "third").await?;
+    member.leave().await?;
+    let mend = async {
+        equals("warnings", 2, warnings).await;
+        give("third").await
+    };
+    let (left, mended) = tokio::join!(soon("no members", members.next()), mend);
+    mended?;
+    assert!(left.unwrap()?.is_empty());
+    assert_eq!(warnings().await, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_command_names_a_refused_login_once() -> TestResult {
+    if common::skips_secured("the command has no certificate here") {
+        return Ok(());
+    }
+    let world = World::start().await?;
+    let root = root_session(&world, secured::options()).await?;
+    let start = async |args: &[&str]| -> TestResult<_> {
+        let mut command = common::command::tenure(&world, args);
+        command.args(["--user=user:user", "--dial-timeout=60s"]).stderr(Stdio::piped());
+        let mut running = Running::start(command)?;
+        running.line().await?;
+        Ok(running.child)
+    };
+    let observer = start(&["observe", "ours/e"]).await?;
+    let mut holder = start(&["lock", "ours/lock", "--ttl=2m"]).await?;
+    change_password(&root, "second").await?;
+    restart(&world).await?;
+
+    let ended = soon("the observer ends", observer.wait_with_output()).await?;
+    assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+    assert_eq!(str::from_utf8(&ended.stderr)?.matches("password").count(), 1, "{ended:?}");
+    let mut said = BufReader::new(holder.stderr.take().unwrap()).lines();
+    while !soon("the holder tells", said.next_line()).await?.ok_or("it has ended")?.contains(REFUSED) {}
     Ok(())
 }
