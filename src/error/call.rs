@@ -5,6 +5,7 @@ use etcd_client::proto::PbTxnRequest;
 use prost::Message as _;
 
 use super::status::{OVERLOAD, Verdict, is_abandoned, is_without_effect, verdict, was_too_large_to_read};
+use super::text::explain;
 
 /// The error of a call that has a time limit.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +24,14 @@ impl CallError {
         match self {
             Self::TimedOut => Verdict::Unknown,
             Self::Etcd(error) => verdict(error),
+        }
+    }
+
+    /// Returns what etcd, a proxy or the connection has said, for people.
+    pub(crate) fn answer(&self) -> String {
+        match self {
+            Self::TimedOut => self.to_string(),
+            Self::Etcd(error) => explain(error),
         }
     }
 

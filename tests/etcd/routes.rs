@@ -2,11 +2,13 @@
 
 use std::future::pending;
 
+use super::settings::tenure;
 use crate::common::log::Log;
 use crate::common::mesh::{Fate, Mesh, NO_ROUTE, Says};
 use crate::common::{LONG, TestResult, World, secured, soon, until};
 use tenure::etcd_client;
 use tenure::{Error, Observation, Viewer};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
@@ -91,4 +93,19 @@ fn no_error_has_an_empty_reason() {
         let error = Error::from(etcd_client::Error::GRpcStatus(Status::new(code, "")));
         assert!(error.to_string().contains(&format!("status {code:?} without a message")), "{error}");
     }
+}
+
+#[tokio::test]
+async fn the_command_says_why_its_release_waits() -> TestResult {
+    let world = World::start().await?;
+    let proxy = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    proxy.follow(|path| path.ends_with("/DeleteRange").then_some((NO_ROUTE[0], Fate::Dropped)));
+    let mut lock = tenure(&proxy.endpoint, &["lock", "my-lock", "--dial-timeout=60s", "--", "true"]).spawn()?;
+    let mut said = BufReader::new(lock.stderr.take().unwrap()).lines();
+    let is_warning =
+        |line: String| ["a release has been failing", "my-lock", "no route"].iter().all(|part| line.contains(part));
+    while !is_warning(soon("the warning", said.next_line()).await?.ok_or("it has ended")?) {}
+    proxy.follow(|_| None);
+    assert!(soon("it ends", lock.wait()).await?.success());
+    Ok(())
 }

@@ -91,6 +91,7 @@ impl Core {
             });
         }
 
+        let answer = error.answer();
         let error = self.failed(error);
         let (failure, error) = match meaning {
             Verdict::NoLease => return batch.fail(Failure::NoLease),
@@ -114,9 +115,9 @@ impl Core {
         }
 
         for request in &batch.requests()[1..] {
-            self.pass_on(request, failure, error.duplicate());
+            self.pass_on(request, failure, error.duplicate(), &answer);
         }
-        self.pass_on(first, failure, error);
+        self.pass_on(first, failure, error, &answer);
         if failure != Failure::Never || batch.deletes() {
             self.outage.pause(backoff::delay(first.failures)).await;
         }
@@ -124,7 +125,7 @@ impl Core {
     }
 
     /// Frees the in-flight permit of a request that has failed, and keeps the error for its caller.
-    fn pass_on(self: &Arc<Self>, request: &Request, failure: Failure, error: Error) {
+    fn pass_on(self: &Arc<Self>, request: &Request, failure: Failure, error: Error, answer: &str) {
         let place = self.report(|RunningEngine { engine, views, .. }| {
             engine.return_permit(request);
             let place = views.get(&request.place).filter(|place| place.lease.id == request.config.lease)?;
@@ -138,7 +139,18 @@ impl Core {
         });
         if let Some(place) = place.flatten() {
             note_failure(&place, request, failure, error);
+            if matches!((&request.op, failure), (Op::Leave { .. }, Failure::Again | Failure::Unknown)) {
+                note_failing_release(&place, answer);
+            }
         }
+    }
+}
+
+/// Tells the lease since when the key of a place cannot be deleted.
+fn note_failing_release(place: &PlaceView, answer: &str) {
+    if !place.status().has_left() {
+        let since = **place.status().failing.get_or_insert_with(|| Instant::now().into());
+        place.lease.release_failed(place.lock_request.name.as_str(), since, answer);
     }
 }
 

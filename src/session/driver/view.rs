@@ -54,6 +54,8 @@ pub(crate) struct Status {
     pub(crate) error: Option<Box<Error>>,
     /// Since when etcd refuses to delete its key.
     pub(crate) refused: Option<Box<Instant>>,
+    /// Since when the deletion of its key fails for a reason that may pass.
+    pub(crate) failing: Option<Box<Instant>>,
     pub(crate) ahead: Option<u32>,
     pub(crate) stray: Option<Box<(Key, Revision)>>,
     pub(crate) cause: Option<Cause>,
