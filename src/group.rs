@@ -87,6 +87,7 @@ impl Group {
     /// Joins with a weight, and with the number of partitions that the group shares.
     pub(crate) async fn join_with(&self, value: Vec<u8>, weight: Option<u32>, capacity: Option<u32>) -> Result<Member> {
         let name = self.queue.name()?;
+        self.queue.note_use(Kind::Member);
         let session = self.queue.session();
         let since = SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs());
         let identity = session.identity().into();
@@ -103,7 +104,7 @@ impl Group {
         };
         let head = [stated.to_bytes(), b"\n".to_vec()].concat();
         let own = OwnKey::below(session.core(), name.prefix().to_owned());
-        let member = Member { head, own, session: session.clone() };
+        let member = Member { head, own, queue: self.queue.clone() };
         member.own.write([&*member.head, &value].concat()).await?;
         Ok(member)
     }
@@ -195,8 +196,8 @@ pub struct Member {
     /// The first line of the value, which identifies the member.
     head: Vec<u8>,
     pub(crate) own: OwnKey,
-    /// A member keeps its session.
-    session: Session,
+    /// A member keeps its session, and what that knows of the name.
+    queue: QueueHandle,
 }
 
 impl Member {
@@ -212,13 +213,13 @@ impl Member {
     ///
     /// If you drop the future after its first poll, the value is still written.
     pub async fn update(&self, value: impl Into<Vec<u8>>) -> Result<()> {
-        self.own.update(self.session.core(), [&*self.head, &value.into()].concat()).await
+        self.own.update(self.queue.session().core(), [&*self.head, &value.into()].concat()).await
     }
 
     /// Gives up its share of the partitions, and stays a member.
     pub(crate) async fn give_up_share(&self, value: &[u8]) -> Result<()> {
         let stated = Value { weight: Some(0), ..Value::parse(&self.head).expect("it was written here") };
-        self.own.update(self.session.core(), [&*stated.to_bytes(), b"\n", value].concat()).await
+        self.own.update(self.queue.session().core(), [&*stated.to_bytes(), b"\n", value].concat()).await
     }
 
     /// Leaves the group, and waits until etcd has confirmed it.
@@ -241,7 +242,7 @@ impl Member {
 
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Member").field("session", &self.session).finish_non_exhaustive()
+        f.debug_struct("Member").field("session", self.queue.session()).finish_non_exhaustive()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use tokio_util::sync::CancellationToken;
@@ -9,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::Result;
 use crate::guard::Guard;
 use crate::lock::grant::{Grant, Seal};
+use crate::lock::queue_handle::{QueueHandle, QueueView};
 use crate::session::Health;
 use crate::session::own_key::writer::{KeyWriter, Unwritten};
 use crate::telemetry::Counted;
@@ -27,6 +29,8 @@ pub struct Leadership {
     pub(super) transferring: tokio::sync::Mutex<()>,
     /// A candidate with a higher priority was made the next in the queue.
     pub(super) is_outranked: AtomicBool,
+    /// The session remembers for so long that the name is that of an election.
+    _view: Arc<QueueView>,
 }
 
 impl Grant for Leadership {
@@ -59,6 +63,7 @@ impl Leadership {
         let key = KeyWriter::existing(guard.key().to_owned(), guard.token().0, guard.lease());
         let proclaimed = tokio::sync::Mutex::new(key);
         Self {
+            _view: QueueHandle::new(guard.session(), guard.name()).view().clone(),
             guard,
             ending,
             proclaimed,

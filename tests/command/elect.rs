@@ -205,3 +205,22 @@ async fn haproxy_with_the_lines_of_the_page_sends_all_requests_to_the_leader() -
     })
     .await
 }
+
+#[tokio::test]
+async fn a_candidate_says_that_it_is_behind_a_member_of_a_group() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let _member = session.group("name").join("").await?;
+        let mut candidate = tenure(world, &["elect", "name", "here", "--dial-timeout=60s"]);
+        candidate.stderr(Stdio::piped());
+        let mut candidate = Running::start(candidate)?;
+        let mut said = BufReader::new(candidate.child.stderr.take().unwrap()).lines();
+        let expected = format!("name: waiting: held by {}; behind a member of a group", session.identity());
+        while !soon("it tells", said.next_line()).await?.ok_or("it has ended")?.contains(&expected) {}
+        session.close().await?;
+        assert!(candidate.line().await?.starts_with("held"));
+        candidate.signal("-TERM").await?;
+        candidate.ends_with(0).await
+    })
+    .await
+}
