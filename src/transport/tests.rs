@@ -24,7 +24,7 @@ use crate::client::patience::Patience;
 use crate::client::requests::Connected;
 use crate::clock::Moment;
 use crate::testing::Etcd;
-use crate::{Session, connect_options};
+use crate::{Endpoints as _, Session, connect_options};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -253,14 +253,15 @@ async fn a_session_waits_for_its_first_look_up() {
 async fn a_look_up_that_ends_late_serves_the_next_search() {
     let found = vec![SocketAddr::from(([127, 0, 0, 1], 2379))];
     let answer = found.clone();
-    let names = Names::new(Arc::new(move |_, _| {
+    let lookup: Lookup = Arc::new(move |_, _| {
         sleep(Duration::from_secs(2))
             .map({
                 let answer = answer.clone();
                 move |()| Ok(answer)
             })
             .boxed()
-    }));
+    });
+    let names = Names::new(lookup, Arc::default());
     let endpoint = "http://etcd.example:2379".parse().unwrap();
     let resolve = async || match names.resolve(&endpoint, Earlier::Usable).await.unwrap() {
         Outcome::New(addresses) => ("new", addresses),
@@ -336,5 +337,30 @@ async fn knows_members(transport: &Transport) {
     while transport.route.members.member_list().is_none() {
         assert!(begun.elapsed() < LIMIT, "the members are not known");
         sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_look_up_names_no_part_of_a_password() {
+    for typed in ["http://user:a@s3cret/b@etcd.example:2379", "user:1,s3cret,b@etcd.example:2379"] {
+        let silent: Lookup = Arc::new(|_, _| pending().boxed());
+        let route = Route::new(typed.into_endpoints(), Options::Fixed(connect_options().into()), silent);
+        let of_search = route.names.resolve(&"http://s3cret".parse().unwrap(), Earlier::Useless).await.unwrap_err();
+        let of_opening = open(Transport::of(route.into()), None).await.err().expect("nobody answers");
+        for said in [format!("{of_search} {of_search:?}"), format!("{of_opening} {of_opening:?}")] {
+            assert!(said.contains("the DNS look-up of ***") && !said.contains("s3cret"), "{said}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_member_is_named_only_if_the_mask_shows_its_host() {
+    let etcd = Etcd::start().await.unwrap();
+    let lookup = name_server(&etcd, &watch::Sender::new(Some(Duration::ZERO)));
+    for (typed, name) in [("http://user:a@s3cret/b@etcd:2379", "***"), ("http://etcd:s3cret@etcd:2379", "etcd:2379")] {
+        let (transport, client) = connect(&[typed], lookup.clone()).await;
+        put(&client).await;
+        let said = Names::new(lookup.clone(), [typed.to_owned()].into()).of_link(&link(&transport));
+        assert_eq!(said.split(' ').next(), Some(name));
     }
 }

@@ -45,6 +45,17 @@ async fn the_user_in_an_endpoint_is_also_ignored_with_tls() -> TestResult {
     Ok(())
 }
 
+/// Some name servers have an address for every name.
+#[tokio::test]
+async fn a_wrong_certificate_names_no_part_of_a_password() -> TestResult {
+    let etcd = Secure::start("127.0.0.1", &[], |_| ()).await?;
+    let typed = format!("https://name:a@{}/b@{}", etcd.address.replace("127.0.0.1", "localhost"), etcd.address);
+    let mut ls = tenure(&typed, &["ls", "--dial-timeout=30s", "--cacert=ca.pem"]);
+    let (_, said) = outcome(ls.current_dir(etcd.dir.path())).await?;
+    assert!(said.contains("certificate not valid") && !said.contains("localhost"), "{said}");
+    Ok(())
+}
+
 #[tokio::test]
 async fn no_error_shows_the_password_in_an_endpoint() -> TestResult {
     let closed = Port::reserve()?;

@@ -12,10 +12,14 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::Uri;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
+use tonic::Status;
 use tonic::transport::Endpoint;
 
 use super::last_good::{Earlier, LastGood, Outcome, TooLong};
+use crate::error::{said, shows_wrong_setting};
+use crate::printable::masked;
 use crate::sync::lock;
+use crate::transport::connection::link::{Link, unreachable};
 
 /// Returns all addresses of a host, with the given port.
 pub(crate) type Lookup = Arc<dyn Fn(String, u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync>;
@@ -25,16 +29,20 @@ pub(crate) fn system() -> Lookup {
     Arc::new(|host, port| async move { Ok(lookup_host((host, port)).await?.collect()) }.boxed())
 }
 
+const HIDDEN: &str = "***";
+
 type Addresses = Arc<LastGood<Vec<SocketAddr>, io::Error>>;
 
 pub(crate) struct Names {
     lookup: Lookup,
+    /// The endpoints as they were given, with their passwords.
+    given: Arc<[String]>,
     known: Mutex<HashMap<(String, u16), Addresses>>,
 }
 
 impl Names {
-    pub(crate) fn new(lookup: Lookup) -> Self {
-        Self { lookup, known: Mutex::default() }
+    pub(crate) fn new(lookup: Lookup, given: Arc<[String]>) -> Self {
+        Self { lookup, given, known: Mutex::default() }
     }
 
     /// Looks up the host of an endpoint. If that fails or takes long, returns its earlier addresses.
@@ -44,7 +52,7 @@ impl Names {
         earlier: Earlier,
     ) -> Result<Outcome<Vec<SocketAddr>>, Arc<io::Error>> {
         let (host, port) = host_and_port(endpoint);
-        let what = look_up_of(&host);
+        let what = look_up_of(self.shown(&host));
         self.addresses(&host, port).get(&what, earlier, || (self.lookup)(host, port)).await
     }
 
@@ -58,7 +66,7 @@ impl Names {
         if timeout(limit, look_ups.any(ready)).await.is_ok() {
             return Ok(());
         }
-        let hosts: Vec<_> = hosts.into_iter().map(|(host, _)| host).collect();
+        let hosts: Vec<_> = hosts.iter().map(|(host, _)| self.shown(host)).collect();
         Err(TooLong(look_up_of(&hosts.join(", ")), limit).to_string())
     }
 
@@ -66,6 +74,33 @@ impl Names {
     pub(crate) async fn leads_to(&self, url: &str, at: SocketAddr) -> bool {
         let Ok(url) = url.parse() else { return false };
         matches!(self.resolve(&url, Earlier::Usable).await, Ok(Outcome::New(found) | Outcome::Earlier(found, _)) if found.contains(&at))
+    }
+
+    /// Masks the host of `endpoint` in the error of a certificate that is for another name.
+    pub(crate) fn mask(&self, status: Status, endpoint: &Uri) -> Status {
+        let (host, _) = host_and_port(endpoint);
+        let words = said(&status);
+        let shown = words.replace(&format!("{host:?}"), &format!("{:?}", self.shown(&host)));
+        if shown == words || !shows_wrong_setting(&status) {
+            return status;
+        }
+        unreachable(io::Error::new(io::ErrorKind::InvalidData, shown))
+    }
+
+    /// Returns the member behind `link` for people.
+    pub(crate) fn of_link(&self, link: &Link) -> String {
+        let (host, _) = host_and_port(&link.endpoint);
+        if self.shown(&host) == host { link.name() } else { HIDDEN.to_owned() }
+    }
+
+    /// Returns a host for people. If a password has commas, or `@` and then `/`, a part of it is taken for a host.
+    fn shown<'a>(&self, host: &'a str) -> &'a str {
+        let masked = masked(&self.given);
+        let is_hidden = masked.matches(host).count() < self.given.join(", ").matches(host).count();
+        // As in `etcd:password@etcd:2379`.
+        let is_also_shown =
+            masked.split([',', ' ', '/', '@']).flat_map(str::parse).any(|part| host_and_port(&part).0 == host);
+        if is_hidden && !is_also_shown { HIDDEN } else { host }
     }
 
     fn addresses(&self, host: &str, port: u16) -> Addresses {

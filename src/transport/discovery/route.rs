@@ -28,10 +28,10 @@ impl Route {
         let endpoints: Arc<[String]> = endpoints.into();
         Self {
             given: EndpointList::new(endpoints.clone()),
-            settings: Settings::new(endpoints, options),
+            settings: Settings::new(endpoints.clone(), options),
             members: KnownMembers::default(),
             login: Login::default(),
-            names: Names::new(lookup),
+            names: Names::new(lookup, endpoints),
             facts: Arc::default(),
         }
     }

@@ -15,6 +15,7 @@ use super::search::search;
 use crate::error::after_service;
 use crate::transport::connection::link::Link;
 use crate::transport::connection::request_kind::RequestKind;
+use crate::transport::discovery::names::Names;
 use crate::transport::discovery::route::Route;
 use crate::transport::times::SILENCE_THRESHOLD;
 use crate::transport::warnings;
@@ -38,18 +39,18 @@ impl Route {
         };
         let link = match found {
             Ok(link) => link,
-            Err(status) => return stay(old, status, begun),
+            Err(status) => return stay(old, &self.names, status, begun),
         };
         self.members.note_success(link.at);
         if !link.is(old) && !overdue.is_empty() {
-            replace(old);
+            replace(old, &self.names);
         }
         Ok(link)
     }
 }
 
 /// Returns `old` if its member has answered anything in the search that was `begun` then, and has failed with `status`.
-fn stay(old: &Link, status: Status, begun: Instant) -> Result<Link, Status> {
+fn stay(old: &Link, names: &Names, status: Status, begun: Instant) -> Result<Link, Status> {
     if old.health.is_over() {
         old.health.refuse(RequestKind::Read, &status);
     }
@@ -57,7 +58,7 @@ fn stay(old: &Link, status: Status, begun: Instant) -> Result<Link, Status> {
     if is_alive {
         old.health.unanswered().back_off(Instant::now());
     }
-    warn_if_cut_off(old);
+    warn_if_cut_off(old, names);
     if is_alive { Ok(old.clone()) } else { Err(after_service(status)) }
 }
 
@@ -76,18 +77,18 @@ pub(crate) async fn is_dead(old: &Link, new: &Link) -> bool {
     is_worse && !old.health.is_over() && old.health.unanswered().received().wrapping_sub(before) < BUSY_BYTES
 }
 
-fn warn_if_cut_off(link: &Link) {
+fn warn_if_cut_off(link: &Link, names: &Names) {
     let complaint = link.health.unanswered().take_warning(Instant::now());
     if let Some(complaint) = complaint {
-        warnings::no_way(&link.name(), &complaint);
+        warnings::no_way(&names.of_link(link), &complaint);
     }
 }
 
-fn replace(old: &Link) {
+fn replace(old: &Link, names: &Names) {
     old.health.replaced.cancel();
     let was_reported = old.health.unanswered().is_reported();
     if was_reported {
         warnings::way_is_back();
     }
-    tracing::debug!(target: "tenure::reach::failover", member = old.name(), "another member of etcd takes over");
+    tracing::debug!(target: "tenure::reach::failover", member = names.of_link(old), "another member of etcd takes over");
 }

@@ -248,7 +248,8 @@ impl<'a> Search<'a> {
             if outcome.is_err() {
                 dials.route.members.note_failure(dial.at, &[]);
             }
-            outcome.map_err(|status| blame_port(status, dial.endpoint.uri()))
+            let endpoint = dial.endpoint.uri();
+            outcome.map_err(|status| blame_port(dials.route.names.mask(status, endpoint), endpoint))
         };
         attempt.boxed()
     }
