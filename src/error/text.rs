@@ -20,10 +20,11 @@ const HINTS: &[(&str, &str)] = &[
     ("frame with invalid size", CLOSED),
     ("unspecific protocol error detected", CLOSED),
     ("HandshakeFailure", NOTHING_IN_COMMON),
+    ("NoApplicationProtocol", NO_HTTP2),
     ("received fatal alert", "the server refuses the client certificate, or asks for one"),
     ("tls handshake eof", NO_TLS),
     ("InvalidContentType", NO_TLS),
-    ("HTTP/2 was not negotiated", "the server speaks TLS, but no HTTP/2; an etcd was expected there: try another port"),
+    ("HTTP/2 was not negotiated", NO_HTTP2),
     // A client of etcd-client gets a proxy's page, or its empty answer, as it is.
     ("response with status: 50", NO_MEMBER),
     ("mapped from HTTP status code 50", NO_MEMBER),
@@ -81,6 +82,9 @@ const FLAWS: &[(&str, &str)] = &[
 /// Web servers do so. So does an etcd if only one side uses TLS, or if it misses the client's certificate.
 const CLOSED: &str = "the server closed the connection; an etcd was expected there: try `https://` or `http://`, another \
                       port, or a client certificate";
+
+const NO_HTTP2: &str = "the server speaks TLS, but no HTTP/2; an etcd was expected there: try another port, or let the \
+                        load balancer offer `h2` by ALPN";
 
 const NO_TLS: &str =
     "the server does not speak TLS; an etcd with TLS was expected there: try `http://`, or another port";

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use super::settings;
 use crate::common::port::Port;
 use crate::common::tools::TENURE;
+use crate::common::web_proxy::{LISTEN, Program};
 use crate::common::{LIMIT, TestResult, get, soon, tools};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -321,4 +323,31 @@ async fn a_password_is_no_error_with_tls_while_authentication_is_off() -> TestRe
     let session = SessionBuilder::connect_with(&etcd.address, options).patience(LIMIT).open().await?;
     soon("a lock", session.mutex("name").lock()).await?.unlock().await?;
     Ok(session.close().await?)
+}
+
+/// The first balancer knows no ALPN, and the second ends the handshake with an alert.
+#[tokio::test]
+async fn a_balancer_without_h2_is_told_to_offer_it() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    Authority::new(dir.path(), "ca")?.sign("server", "127.0.0.1", |_| ())?;
+    let path = dir.path().display();
+    let files = [fs::read(format!("{path}/server.pem"))?, fs::read(format!("{path}/server.key"))?];
+    fs::write(format!("{path}/both.pem"), files.concat())?;
+    let haproxy = format!(
+        "frontend etcd\n mode tcp\n bind {LISTEN} ssl crt {path}/both.pem\n tcp-request inspect-delay 1m\n \
+         tcp-request content accept if WAIT_END\n"
+    );
+    let nginx = format!(
+        "server {{ listen {LISTEN} ssl; ssl_certificate {path}/both.pem; ssl_certificate_key {path}/both.pem; }}"
+    );
+    for (program, configuration) in [(Program::Haproxy, haproxy), (Program::Nginx, nginx)] {
+        if program.is_missing() {
+            continue;
+        }
+        let balancer = program.start(&configuration).await?;
+        let mut ls = settings::tenure(&balancer.endpoint, &["ls", "--dial-timeout=30s", "--cacert=ca.pem"]);
+        let (code, said) = settings::outcome(ls.current_dir(dir.path())).await?;
+        assert!(code == Some(69) && said.contains("`h2` by ALPN"), "{program:?}: {said}");
+    }
+    Ok(())
 }
