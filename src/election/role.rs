@@ -10,6 +10,8 @@ pub enum Role {
     /// a term of its own is about to begin or has just ended.
     Unknown,
     /// It does not lead. The leader is never of its own session. `None` means that there is no leader.
+    ///
+    /// After a crash and a restart, the leader can be this replica's old key. Do not forward to your own address.
     Following(Option<Leader>),
     /// It leads, with this fencing token.
     Leading(FencingToken),

@@ -408,10 +408,33 @@ async fn the_role_changes_while_a_request_is_handled() -> Result<()> {
             until(|| !is_leading())
         };
         let forward_to = |_: &[u8]| async {};
+        let own_address = "here";
         block!(elections, 4);
         assert!(!is_leading(), "the request was not handled");
     });
     Ok(request.await?)
+}
+
+/// The key of a leader that has crashed leads until its lease expires. The restarted replica has a new session, and
+/// the same address.
+#[tokio::test(start_paused = true)]
+async fn a_request_is_forwarded_only_to_another_address() -> Result<()> {
+    let own_address = "here";
+    for (leading, expected) in [("there", Some(&b"there"[..])), (own_address, None)] {
+        let etcd = FakeEtcd::new();
+        let _term = etcd.session(TTL).await?.election("scheduler").campaign(leading).await?;
+        let election = etcd.session(TTL).await?.election("scheduler");
+        tokio::spawn(election.clone().run(own_address, CancellationToken::new(), |_| pending()));
+        let seen = election.role();
+        until(|| matches!(*seen.borrow(), Role::Following(Some(_)))).await;
+
+        let mut forwarded = None;
+        let handle = async |_| panic!("a follower has handled the request");
+        let mut forward_to = async |address: &[u8]| forwarded = Some(address.to_vec());
+        block!(elections, 4);
+        assert_eq!(forwarded.as_deref(), expected, "the leader is {leading}");
+    }
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]
