@@ -71,6 +71,8 @@ pub struct Election {
 impl Session {
     /// Returns a handle to the election `name`. Makes no request. The rules for names are those of [`Session::mutex`].
     ///
+    /// Choose a name that no group and no partitions have. Candidates wait behind their members, and get no error.
+    ///
     /// Call this once, and clone the handle: [`role`](Election::role), [`term`](Election::term) and
     /// [`step_down`](Election::step_down) know only the terms of a [`run`](Election::run) on the same handle or a clone
     /// of it.
