@@ -238,7 +238,7 @@ impl Guard {
     /// Releases the lock, and waits until etcd has confirmed it.
     ///
     /// If etcd does not answer, this takes until the [deadline](Self::deadline). To go on at once, drop the guard
-    /// instead.
+    /// instead. If only deletions fail while the lease is renewed, this waits until a deletion succeeds.
     ///
     /// If several guards share a [re-entrant](crate::ReentrantMutex) hold, only the last one releases it. The others
     /// return at once.
