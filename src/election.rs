@@ -259,7 +259,8 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`](crate::Error::InvalidName). Later errors are the last item of the stream.
+    /// [`Error::InvalidName`](crate::Error::InvalidName). Later errors are the last item of the stream, such as a
+    /// missing permission or a login that etcd refuses.
     ///
     /// # Cancel safety
     ///

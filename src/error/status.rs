@@ -33,6 +33,7 @@ use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 /// The members have not kept up with what they have accepted.
 pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
 const DENIED: &str = "etcdserver: permission denied";
+const NO_USER: &str = "etcdserver: user name is empty";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
@@ -68,7 +69,7 @@ const FINAL_REFUSALS: &[(&str, Code)] = &[
     (TOO_LARGE, Code::InvalidArgument),
     ("etcdserver: too large lease TTL", Code::OutOfRange),
     (TOO_MANY_OPERATIONS, Code::InvalidArgument),
-    ("etcdserver: user name is empty", Code::InvalidArgument),
+    (NO_USER, Code::InvalidArgument),
     ("etcdserver: user name not found", Code::FailedPrecondition),
     ("etcdserver: value is provided", Code::InvalidArgument),
 ];
@@ -244,6 +245,12 @@ pub(crate) fn is_stale_token(message: &str) -> bool {
 /// Whether the reason of a cancelled watch, which has no status code, is a missing permission.
 pub(crate) fn is_denial(reason: &str) -> bool {
     reason.to_lowercase().contains("permission")
+}
+
+/// Whether the reason of a cancelled watch is that authentication has been switched on. A read then logs in if the
+/// client has a password, and otherwise gets the refusal.
+pub(crate) fn lacks_user(reason: &str) -> bool {
+    reason.ends_with(NO_USER)
 }
 
 /// Whether etcd has refused a request because the user lacks a permission.

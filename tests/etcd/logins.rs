@@ -274,3 +274,27 @@ async fn the_command_names_a_refused_login_once() -> TestResult {
     while !soon("the holder tells", said.next_line()).await?.ok_or("it has ended")?.contains(REFUSED) {}
     Ok(())
 }
+
+#[tokio::test]
+async fn watches_log_in_or_tell_if_etcd_comes_back_with_authentication() -> TestResult {
+    if common::skips_secured("authentication is on from the start") {
+        return Ok(());
+    }
+    let (log, _listening) = Log::of_thread();
+    let world = World::start().await?;
+    let options = secured::options().with_user("user", "user");
+    let known = SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).patience(LONG).open().await?;
+    let mut with_user = known.election("ours/e").observe().await?;
+    let mut without = world.session().await?.election("ours/e").observe().await?;
+    for leaders in [&mut with_user, &mut without] {
+        soon("nobody leads", leaders.next()).await.unwrap()?;
+    }
+    let root = root_session(&world, secured::options()).await?;
+    restart(&world).await?;
+
+    let _term = root.election("ours/e").campaign("").await?;
+    assert!(matches!(soon("a leader", with_user.next()).await.unwrap()?, Observation::Leader(_)));
+    assert!(!soon("the refusal", without.next()).await.unwrap().unwrap_err().is_transient());
+    until("the session warns", async || log.written().contains(REFUSED)).await;
+    Ok(())
+}
