@@ -86,13 +86,14 @@ async fn a_session_without_a_working_way_warns_once_and_keeps_its_lease() -> Tes
     let deadline = kept.deadline();
     until("it warns", async || !lines(&log, "WARN").is_empty()).await;
     until("the lease would have ended", async || deadline.has_passed()).await;
+    until("it warns of the release", async || lines(&log, "a release has been failing").len() == 1).await;
     assert!(kept.is_valid());
 
     way.suffer(Sickness::default());
     soon("the release", session.mutex("released").lock()).await?.unlock().await?;
     let warnings = lines(&log, "WARN");
     let said = format!("writes fail at {} (etcdserver: request timed out)", way.endpoint);
-    assert!(matches!(&warnings[..], [warning] if warning.contains(&said)), "{warnings:#?}");
+    assert!(warnings.len() == 2 && lines(&log, &said).len() == 1, "{warnings:#?}");
     assert_eq!(lines(&log, "etcd answers again").len(), 1);
     Ok(())
 }
