@@ -58,6 +58,9 @@ pub(crate) enum Fault {
     /// All members together serve one request or new connection at a time, which takes so long. So more requests make
     /// it worse.
     Overloaded(Millis),
+    /// All members share a small processor, on which a message of a stream takes so long. Requests and connections take
+    /// longer. It also does the work whose caller has gone.
+    Limited(Millis),
     /// Each connection carries so many kB a second in one direction.
     Narrow(Direction, u64),
     /// An election lasts until this fault ends.
@@ -132,9 +135,10 @@ impl Cluster {
         self.leader.is_some() && self.votes(member)
     }
 
-    /// Whether some member serves everybody promptly.
+    /// Whether some member serves everybody promptly, unless the replicas ask for too much.
     pub(crate) fn serves(&self) -> bool {
-        self.all().any(|member| self.applies(member) && self.members[member].faults.is_empty())
+        let is_well = |member: &Member| member.faults.iter().all(|fault| matches!(fault, Fault::Limited(_)));
+        self.all().any(|member| self.applies(member) && is_well(&self.members[member]))
     }
 
     /// Adds a fault. Call it in [`change`].

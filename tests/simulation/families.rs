@@ -693,3 +693,99 @@ fn fleet_election() {
         plan.at_most(Jeopardy, 0).at_most(Dials, 6 * FLEET as u64).with_bad_luck(Dials, 12 * FLEET as u64);
     });
 }
+
+/// etcd can serve about twice what so many idle replicas ask for. Then it is away for longer than a TTL: it stalls, it
+/// restarts, or the network fails.
+fn comes_back(plan: &mut Plan, replicas: u64) -> &mut Plan {
+    plan.replicas = replicas as usize;
+    plan.service.load = Load::Idle;
+    plan.deploys_after = None;
+    plan.at = 8_000;
+    let lasts = fastrand::choice([12_000, 12_000, 20_000, 45_000]).unwrap();
+    plan.fault(ALL, lasts + 80_000, Limited(300 / replicas)).later(fastrand::u64(5_000..10_000));
+    match fastrand::choice([Frozen, Killed, Loss(100)]).unwrap() {
+        Killed => crash(plan, ALL, lasts),
+        fault => plan.fault(ALL, lasts, fault),
+    };
+    plan.later(lasts).at_most(Comeback, 60_000).at_most(LeasesLost, 2 * replicas)
+}
+
+fn fleet_comes_back(plan: &mut Plan, members: usize, route: Route) -> &mut Plan {
+    plan.members = members;
+    plan.service.route = route;
+    plan.service.has_password = false;
+    comes_back(plan, FLEET as u64)
+}
+
+#[test]
+fn comeback() {
+    simulate(|plan| _ = comes_back(plan.any_size(), 10));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_comeback_one_member() {
+    simulate(|plan| _ = fleet_comes_back(plan, 1, Route::AllMembers));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_comeback_three_members() {
+    simulate(|plan| _ = fleet_comes_back(plan, MEMBERS, Route::AllMembers));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_comeback_balancer() {
+    simulate(|plan| _ = fleet_comes_back(plan, MEMBERS, Route::Balancer));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_comeback_plain_clients() {
+    simulate(|plan| _ = fleet_comes_back(plan, fastrand::choice([1, MEMBERS]).unwrap(), Route::PlainClient));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_comeback_bare_clients() {
+    simulate(|plan| _ = fleet_comes_back(plan, fastrand::choice([1, MEMBERS]).unwrap(), Route::BareClient));
+}
+
+#[test]
+#[ignore = "long"]
+fn fleet_comeback_passwords() {
+    simulate(|plan| {
+        fleet_comes_back(plan, fastrand::choice([1, MEMBERS]).unwrap(), Route::AllMembers);
+        plan.service.has_password = true;
+    });
+}
+
+/// All replicas lose their leases, and one member stays silent when etcd is back.
+#[test]
+fn comeback_beside_silence() {
+    simulate(|plan| {
+        let routes = [Route::AllMembers, Route::OneMember, Route::Balancer, Route::PlainClient, Route::BareClient];
+        plan.service.route = fastrand::choice(routes).unwrap();
+        let lasts = fastrand::u64(10_000..25_000);
+        let silence = fastrand::choice([Frozen, Isolated, Loss(100), sickness()]).unwrap();
+        plan.fault(&one(), lasts + 2 * LASTING_FAULT, silence);
+        match fastrand::choice([Frozen, Killed, Loss(100)]).unwrap() {
+            Killed => crash(plan, ALL, lasts),
+            fault => plan.fault(ALL, lasts, fault),
+        };
+    });
+}
+
+/// A few replicas lose their leases, and etcd is idle when it is back.
+#[test]
+fn lost_leases() {
+    simulate(|plan| {
+        plan.any_size();
+        let lasts = fastrand::u64(10_000..40_000);
+        match fastrand::choice([Frozen, Killed, Loss(100)]).unwrap() {
+            Killed => crash(plan, ALL, lasts),
+            fault => plan.fault(ALL, lasts, fault),
+        };
+    });
+}

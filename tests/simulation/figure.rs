@@ -39,6 +39,8 @@ pub(crate) enum Figure {
     Open,
     /// The longest time from a jeopardy or a loss until the session was safe again.
     Recovery,
+    /// The time from the end of an outage until all sessions are safe and one leads, and stay so.
+    Comeback,
     /// The time to proclaim a large value.
     Upload,
     Shutdown,

@@ -36,6 +36,10 @@ const COPY_THRESHOLD: Millis = 4_000;
 /// round.
 const TURNS_OF_A_LOGIN: u64 = 10;
 
+/// What a [limited](Fault::Limited) etcd needs for a new connection, and to begin a request, in messages of a stream.
+const CONNECTION_COST: u64 = 6;
+const REQUEST_COST: u64 = 2;
+
 const STALE_TOKEN: &str = "etcdserver: invalid auth token";
 
 /// A connection.
@@ -58,6 +62,7 @@ type Replies = UnboundedSender<Result<Bytes, Status>>;
 impl Line {
     pub(crate) async fn serve(self, io: DuplexStream) {
         self.load().await;
+        self.spend(CONNECTION_COST).await;
         let mut server = http2::Builder::new(TokioExecutor::new());
         server.auto_date_header(false).max_concurrent_streams(None).max_pending_accept_reset_streams(usize::MAX);
         let mut serving = pin!(server.serve_connection(TokioIo::new(io), service_fn(|request| self.respond(request))));
@@ -97,6 +102,7 @@ impl Line {
     }
 
     async fn answer(self, method: &str, request: Request<Incoming>, replies: &Replies) -> Result<(), Status> {
+        self.spend(REQUEST_COST).await;
         let needs_leader = request.headers().contains_key("hasleader");
         let is_lost = |cluster: &Cluster| needs_leader && cluster.members[self.member].follows.is_none();
         if look(is_lost) {
@@ -136,6 +142,7 @@ impl Line {
             }
             loop {
                 let renewal = messages.next().await?;
+                self.spend(1).await;
                 if self.has_stale_token(&head.headers) {
                     return Err(Status::unauthenticated(STALE_TOKEN));
                 }
@@ -276,6 +283,15 @@ impl Line {
         WORLD.capacity.work(look(|cluster| cluster.find(self.member, load)).unwrap_or(0)).await;
     }
 
+    /// Waits for its turn, if etcd is limited. A frozen member begins no work.
+    async fn spend(self, messages: u64) {
+        let limit = |fault: &Fault| if let Fault::Limited(each) = *fault { Some(each) } else { None };
+        if let Some(each) = look(|cluster| cluster.find(self.member, limit)) {
+            until(|cluster| !cluster.has(self.member, &Fault::Frozen)).await;
+            WORLD.capacity.work(messages * each).await;
+        }
+    }
+
     /// A renewal goes to the leader over HTTP. If that one is silent, it waits there, also after an election.
     async fn reach_leader(self) -> Result<(), Status> {
         loop {
@@ -327,6 +343,9 @@ impl Line {
                 header.revision = header.revision.min(applied);
             }
             self.until_well(Kind::Watch).await?;
+            if response.events.is_empty() {
+                self.spend(1).await;
+            }
             self.reply(replies, &encode(&response));
         }
     }

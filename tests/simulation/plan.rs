@@ -41,6 +41,8 @@ pub(crate) enum Route {
     Balancer,
     /// A client of the user's, which sends each request to any member.
     PlainClient,
+    /// The same without any time limit, as etcd-client is by default.
+    BareClient,
 }
 
 /// What the replicas do beside their election.

@@ -131,16 +131,18 @@ impl Replica {
             }
             Route::LastMember => SessionBuilder::connect_with([endpoint(members.end - 1)], options),
             Route::Balancer => SessionBuilder::connect_with([endpoint(BALANCER)], options),
-            Route::PlainClient => {
+            Route::PlainClient | Route::BareClient => {
                 let channels = [0, 1, 2].map(|member| {
                     let at = address(self.index, member);
-                    Endpoint::from_shared(endpoint(member))
-                        .unwrap()
-                        .connect_timeout(Duration::from_secs(2))
-                        .timeout(Duration::from_secs(5))
-                        .http2_keep_alive_interval(Duration::from_secs(5))
-                        .keep_alive_timeout(Duration::from_secs(6))
-                        .connect_with_connector_lazy(service_fn(move |_| dial(at).map_ok(TokioIo::new)))
+                    let mut endpoint = Endpoint::from_shared(endpoint(member)).unwrap();
+                    if self.service.route == Route::PlainClient {
+                        endpoint = endpoint
+                            .connect_timeout(Duration::from_secs(2))
+                            .timeout(Duration::from_secs(5))
+                            .http2_keep_alive_interval(Duration::from_secs(5))
+                            .keep_alive_timeout(Duration::from_secs(6));
+                    }
+                    endpoint.connect_with_connector_lazy(service_fn(move |_| dial(at).map_ok(TokioIo::new)))
                 });
                 let chosen = Arc::new(Mutex::new(BTreeMap::new()));
                 let any = move |request: http::Request<_>| {
@@ -320,7 +322,7 @@ impl Replica {
 /// break any bound.
 fn choose_member(earlier: &mut Vec<usize>) -> usize {
     let others: Vec<_> = look(Cluster::all).filter(|member| !earlier.ends_with(&[*member; 2])).collect();
-    let member = fastrand::choice(others).unwrap();
+    let member = fastrand::choice(others).unwrap_or(0);
     earlier.push(member);
     member
 }

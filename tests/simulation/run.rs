@@ -12,11 +12,14 @@ use crate::figure::Figure;
 use crate::net::LAST_RETRANSMISSION;
 use crate::plan::{Event, Load, Plan};
 use crate::replica::{LEADER, MUTEX, Replica, USER_LEASES};
-use crate::truth::{self, FENCED_KEY, WATCHED_KEY};
+use crate::truth::{self, FENCED_KEY, SESSIONS, WATCHED_KEY};
 use crate::world::{Millis, WORLD, look, now, peak, sleep, sleep_until, within};
 
 /// So long after the last fault, all is as if there had been none.
 const RECOVERY: Millis = 25_000;
+
+/// A fleet is back if all is well for so long.
+const STEADY: Millis = 15_000;
 
 pub(crate) async fn run(plan: &Plan) {
     FakeEtcd::dial_with(crate::net::dial);
@@ -45,6 +48,7 @@ pub(crate) async fn run(plan: &Plan) {
         replicas.push(start(replicas.len()));
     };
     let watching = tokio::spawn(measure_waits(plan.service.load));
+    let coming_back = plan.bounds.contains_key(&Figure::Comeback).then(|| tokio::spawn(measure_comeback(plan.at)));
     let changing = tokio::spawn(truth::change_watched_key(store.clone()));
     tokio::join!(deploying, join_all(plan.events.iter().map(inflict)));
     // An overload lasts until its backlog is worked off.
@@ -52,6 +56,9 @@ pub(crate) async fn run(plan: &Plan) {
     sleep(RECOVERY).await;
     watching.abort();
     changing.abort();
+    if let Some(coming_back) = coming_back {
+        coming_back.abort();
+    }
 
     peak(Figure::MissedEvents, truth::oldest_unseen_change().is_some_and(|written| written + 1_000 < now()).into());
     let token = LEADER.lock().unwrap().token;
@@ -102,6 +109,20 @@ async fn measure_waits(load: Load) {
                 peak(Figure::IdleInVain, now() - office.changed.max(serves_since));
             }
         }
+    }
+}
+
+/// Measures how long it takes from the time `back` until all sessions are safe and one leads, and stay so.
+async fn measure_comeback(back: Millis) {
+    sleep_until(back).await;
+    let mut well_since = back;
+    while now() < well_since + STEADY {
+        let are_safe = SESSIONS.lock().unwrap().values().all(|(session, _)| session.health().borrow().is_safe());
+        if !are_safe || LEADER.lock().unwrap().holder.is_none() {
+            well_since = now();
+            peak(Figure::Comeback, well_since - back);
+        }
+        sleep(100).await;
     }
 }
 
