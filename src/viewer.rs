@@ -59,7 +59,7 @@ pub struct Viewer {
 impl Viewer {
     /// Returns a viewer that reads through `client`. Makes no request.
     pub fn new(client: Client) -> Self {
-        Self { requests: Requests::new(client.into(), CALL_TIMEOUT), namespace: String::new() }
+        Self { requests: Requests::new(client.into(), CALL_TIMEOUT, None), namespace: String::new() }
     }
 
     /// Sets the prefix of all names, as [`SessionBuilder::namespace`](crate::SessionBuilder::namespace) does for a

@@ -32,7 +32,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::engine::retry_tokens::{RetryKind, RetryTokens};
@@ -50,6 +50,8 @@ pub(crate) struct Budget {
     /// The period while etcd is slow.
     slow_period: Duration,
     refilled: Notify,
+    /// When the latest call was sent that etcd has answered.
+    answered: watch::Sender<Option<Instant>>,
     pub(crate) caller: Caller,
 }
 
@@ -85,7 +87,13 @@ impl Balance {
 
 impl Budget {
     pub(super) fn new(slow_period: Duration) -> Self {
-        Self { balance: Mutex::new(Balance::full()), slow_period, refilled: Notify::new(), caller: Caller::default() }
+        Self {
+            balance: Mutex::new(Balance::full()),
+            slow_period,
+            refilled: Notify::new(),
+            answered: watch::Sender::new(None),
+            caller: Caller::default(),
+        }
     }
 
     /// Accounts for the end of a call.
@@ -108,6 +116,14 @@ impl Budget {
         }
         drop(balance);
         self.refilled.notify_waiters();
+        if outcome.is_ok() {
+            self.answered.send_modify(|latest| *latest = Some(sent).max(*latest));
+        }
+    }
+
+    /// Completes when etcd has answered a call that was sent later than `sent`.
+    pub(super) async fn until_overtaken(&self, sent: Instant) {
+        let _ = self.answered.subscribe().wait_for(|latest| *latest > Some(sent)).await;
     }
 
     /// Accounts for another sign that etcd is slow.

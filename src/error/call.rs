@@ -4,7 +4,9 @@ use etcd_client::Txn;
 use etcd_client::proto::PbTxnRequest;
 use prost::Message as _;
 
-use super::status::{OVERLOAD, Verdict, is_abandoned, is_without_effect, verdict, was_too_large_to_read};
+use super::status::{
+    OVERLOAD, Verdict, is_abandoned, is_timeout_of_client, is_without_effect, verdict, was_too_large_to_read,
+};
 use super::text::explain;
 
 /// The error of a call that has a time limit.
@@ -54,6 +56,11 @@ impl CallError {
     /// Returns whether the request was probably lost, with its member or on its way to etcd's leader.
     pub(crate) fn is_abandoned(&self) -> bool {
         matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if is_abandoned(status))
+    }
+
+    /// Returns whether the time limit of the client's own options has passed.
+    pub(crate) fn is_timeout_of_client(&self) -> bool {
+        matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if is_timeout_of_client(status))
     }
 
     /// Returns whether the request may still take effect. With "no space", etcd is done with it one way or the other.

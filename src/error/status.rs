@@ -208,6 +208,11 @@ pub(crate) fn abandoned() -> Status {
     status
 }
 
+/// Returns whether the time limit of the client's own options has passed.
+pub(super) fn is_timeout_of_client(status: &Status) -> bool {
+    causes(status).any(|cause| cause.is::<tonic::TimeoutExpired>())
+}
+
 pub(super) fn is_abandoned(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<Abandoned>())
 }

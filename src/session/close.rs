@@ -18,6 +18,7 @@ const SLOW_DROP_THRESHOLD: Duration = Duration::from_secs(1);
 /// the lease has expired by itself.
 pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
     core.phase.send_replace(Phase::Closing { last: lease.id });
+    core.recovery.end();
     let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
     core.runs.close();
     if timeout(remaining().min(SLOW_DROP_THRESHOLD), core.runs.wait()).await.is_err() {

@@ -8,6 +8,7 @@ pub(super) mod link;
 pub(super) mod pings;
 #[cfg(feature = "_simulation")]
 pub(crate) mod pipes;
+pub(super) mod recovery;
 mod refusal;
 pub(super) mod request_kind;
 pub(super) mod route_facts;

@@ -15,7 +15,7 @@ use tower::BoxError;
 
 use super::connection::caller::Origin;
 use super::connection::exchange::Exchange;
-use super::connection::link::Link;
+use super::connection::link::{Link, unreachable};
 use super::connection::request_kind::RequestKind;
 use super::connection::status_class::most_telling;
 use super::discovery::route::Route;
@@ -112,6 +112,8 @@ impl Links {
             biased;
             outcome = outcome => outcome.map(|found| found.link).map_err(|failed| unsent(failed.status)),
             Some(old) = meanwhile => Ok(old),
+            // The search goes on, and its callers keep their limits.
+            () = self.0.route.facts.recoveries.until_prolonged() => Err(unsent(unreachable("no answer"))),
         }
     }
 

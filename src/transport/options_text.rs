@@ -15,10 +15,6 @@ pub(crate) fn has_openssl() -> bool {
     OptionsText::of(&ConnectOptions::new()).after("otls").is_some()
 }
 
-pub(super) fn has_user(options: &ConnectOptions) -> bool {
-    OptionsText(format!("{options:?}")).read("user", |_| Some(())).is_some()
-}
-
 pub(super) struct OptionsText(String);
 
 impl OptionsText {
@@ -76,7 +72,7 @@ mod tests {
     const OTHER: Duration = Duration::from_secs(7);
     const LIKE_FIELDS: &str = "{ user: None, keep_alive: Some((7s, 7s)), timeout: Some(7s), otls: None }";
 
-    /// All but the two whose values are read. The first sets the user.
+    /// All but the two whose values are read.
     const SETTERS: [fn(ConnectOptions) -> ConnectOptions; 8] = [
         |options| options.with_user(LIKE_FIELDS, LIKE_FIELDS),
         |options| options.with_tls(TlsOptions::new().ca_certificate(Certificate::from_pem("pem"))),
@@ -95,7 +91,6 @@ mod tests {
         for set in 0..1 << SETTERS.len() {
             let chosen = (0..).zip(SETTERS).filter(|(bit, _)| set >> bit & 1 == 1);
             let options = chosen.fold(ConnectOptions::new(), |options, (_, setter)| setter(options));
-            assert_eq!(has_user(&options), set & 1 == 1, "{options:?}");
             let text = OptionsText::of(&options);
             assert_eq!((text.timeout(), text.keep_alive()), (None, None), "{options:?}");
             for time in times.into_iter().chain([Duration::MAX]) {
@@ -140,7 +135,6 @@ mod tests {
             for (read, set) in [(text.timeout().unwrap(), timeout), (read_interval, interval), (read_limit, limit)] {
                 prop_assert!(read.abs_diff(set) < Duration::from_micros(1), "{read:?} for {set:?}");
             }
-            prop_assert_eq!(has_user(&options), user.is_some());
         }
     }
 }

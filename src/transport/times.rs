@@ -8,8 +8,11 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for a request, as in etcd's own clients. A session with a short TTL takes less.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The time limit for a request while its session recovers, and for a recovery once etcd has granted a new lease.
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The least time that a member has for an answer.
-pub(super) const SILENCE_THRESHOLD: Duration = Duration::from_millis(500);
+pub(crate) const SILENCE_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// A member is asked alone for this long, then the next one as well. A member that was late once usually answers within
 /// this time, which saves a dial.

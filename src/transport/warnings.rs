@@ -143,6 +143,6 @@ fn at(endpoints: &str, reason: &str) -> String {
 pub(super) fn unreadable_option(name: &str) {
     tracing::warn!(
         target: TARGET,
-        "cannot read the connect option `{name}` from this version of etcd-client: slow logins may time out"
+        "cannot read the connect option `{name}` from this version of etcd-client: slow logins and requests may time out"
     );
 }

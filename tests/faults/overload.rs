@@ -74,9 +74,9 @@ async fn a_session_asks_for_no_second_stream_while_the_first_renews_in_time() ->
     Ok(())
 }
 
-/// Each attempt that fails revokes the lease that it may have got.
+/// etcd may still be working on the grant. So the session sends empty writes, to see whether it is only slow.
 #[tokio::test]
-async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestResult {
+async fn a_session_whose_lease_has_expired_asks_once_and_waits() -> TestResult {
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         // Without pings, which would end the connection.
@@ -85,9 +85,8 @@ async fn a_session_whose_lease_has_expired_asks_once_in_each_attempt() -> TestRe
         let lease = session.lease_id();
         let before = handled(world, "LeaseGrant").await;
         detour.link.set(Mode::FreezeAnswers);
-        until("it has tried several times", async || handled(world, "LeaseRevoke").await >= 4.0).await;
-        let grants = handled(world, "LeaseGrant").await - before;
-        assert!(grants <= handled(world, "LeaseRevoke").await + 1.0, "{grants} requests for a lease");
+        until("it has probed several times", async || handled(world, "Txn").await >= 4.0).await;
+        assert_eq!(handled(world, "LeaseGrant").await - before, 1.0);
 
         detour.link.set(Mode::Pass);
         until("it has a new lease", async || session.lease_id() != lease).await;

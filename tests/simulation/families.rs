@@ -702,7 +702,7 @@ fn comes_back(plan: &mut Plan, replicas: u64) -> &mut Plan {
     plan.deploys_after = None;
     plan.at = 8_000;
     let lasts = fastrand::choice([12_000, 12_000, 20_000, 45_000]).unwrap();
-    plan.fault(ALL, lasts + 80_000, Limited(300 / replicas)).later(fastrand::u64(5_000..10_000));
+    plan.fault(ALL, lasts + 110_000, Limited(300 / replicas)).later(fastrand::u64(5_000..10_000));
     match fastrand::choice([Frozen, Killed, Loss(100)]).unwrap() {
         Killed => crash(plan, ALL, lasts),
         fault => plan.fault(ALL, lasts, fault),

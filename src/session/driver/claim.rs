@@ -184,6 +184,8 @@ impl Claim {
             });
         }
         let holding = self.waiting.granted(self.lock_request.name.as_str(), self.session.identity(), &key, token);
+        // The session has something to lose again.
+        self.session.core().recovery.end();
         self.place = None;
         (self.session.clone(), place, token, holding)
     }

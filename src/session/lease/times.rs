@@ -21,6 +21,11 @@ pub(crate) fn jeopardy(sent: Moment, ttl: Duration) -> Moment {
     sent + ttl * 2 / 3
 }
 
+/// Returns until when a session may begin to use a new lease. Its next renewal then has about half of the TTL.
+pub(crate) fn latest_begin(sent: Moment, ttl: Duration) -> Moment {
+    sent + ttl / 2
+}
+
 /// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy
 /// begins, with time to connect again. If answers are late, more renewals are on their way. Then answers that take half
 /// of the TTL cause no jeopardy.

@@ -10,7 +10,7 @@ use super::Renewer;
 use crate::backoff;
 use crate::client::connect::no_answer;
 use crate::client::patience::Patience;
-use crate::error::{Error, Result, Verdict, verdict};
+use crate::error::{Error, Loss, Result, Verdict, verdict};
 use crate::session::lease::Lease;
 use crate::transport::warnings::Opening;
 use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT};
@@ -46,7 +46,7 @@ impl Renewer {
             let connect = patience.unwrap_or(CONNECT_TIMEOUT);
             let answer = patience.unwrap_or(CALL_TIMEOUT);
             let remaining = answer.saturating_sub(started.elapsed()).max(Duration::from_millis(100));
-            let error = match self.grant(remaining.min(self.core.call_limit)).await {
+            let error = match self.try_first_grant(remaining.min(self.core.call_limit)).await {
                 Ok(lease) => return Ok(lease),
                 Err(error) => error,
             };
@@ -70,5 +70,25 @@ impl Renewer {
             earlier = Some(error);
             sleep(delay).await;
         }
+    }
+
+    /// Asks for a lease and puts its session key, within `limit`.
+    async fn try_first_grant(&self, limit: Duration) -> Result<Arc<Lease>> {
+        let wanted = self.want_lease().await;
+        let until = Instant::now() + limit;
+        let lease = match self.grant(&wanted, until).await {
+            Ok(lease) => lease,
+            Err(error) => {
+                self.core.revoker().try_once(wanted.id);
+                return Err(error);
+            }
+        };
+        if let Err(error) = self.put_key(&lease, until).await {
+            lease.end(Loss::Expired);
+            lease.revoke_when_unused();
+            return Err(error);
+        }
+        self.accept(wanted, &lease).await;
+        Ok(lease)
     }
 }

@@ -11,9 +11,12 @@
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is
 //!    needed.
+//! 6. While the session recovers, its renewals keep their usual pace, a second stream comes later, and it does not ask
+//!    for the time to live.
 
 use std::collections::VecDeque;
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, select_all};
@@ -30,7 +33,7 @@ use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_TIMEOUT};
 use crate::telemetry::hex;
 use crate::transport::warnings::RenewalFailure;
-use crate::transport::{Transport, with_first_reply};
+use crate::transport::{Transport, patiently, with_first_reply};
 use crate::{backoff, telemetry};
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
@@ -55,25 +58,26 @@ enum StreamEnd {
 pub(super) struct Renewals<'a> {
     pub(super) core: &'a Core,
     pub(super) requests: &'a Requests,
-    pub(super) lease: &'a Lease,
-    pub(super) failure: &'a RenewalFailure,
+    pub(super) lease: Arc<Lease>,
+    pub(super) failure: Arc<RenewalFailure>,
+    pub(super) begun: Moment,
 }
 
 impl Renewals<'_> {
     /// Renews the lease until it is lost.
     pub(super) async fn run(&self) -> Loss {
-        let lease = self.lease;
+        let lease = &self.lease;
         let mut pauses = backoff::delays_up_to(times::pause(lease.ttl));
         let mut streams: Vec<BoxFuture<'_, StreamEnd>> = Vec::new();
         loop {
-            if needs_another(lease, streams.len()) {
+            if self.needs_another(streams.len()) {
                 streams.push(self.stream().boxed());
             }
-            let silence = times::silence(lease.sent(), lease.ttl, streams.len());
-            let left = silence.map_or(lease.ttl, |silence| silence.since(Moment::now()));
+            let left = self.silence(streams.len()).map_or(lease.ttl, |silence| silence.since(Moment::now()));
             let (end, index, _) = tokio::select! {
                 ended = select_all(&mut streams) => ended,
                 () = nap(left) => continue,
+                () = self.core.recovery.over(), if self.core.recovery.lasts() => continue,
             };
             drop(streams.swap_remove(index));
             let (why, renewed) = match end {
@@ -87,12 +91,26 @@ impl Renewals<'_> {
             self.core.outage.begin();
             if renewed {
                 pauses.reset();
-            } else if !needs_another(lease, streams.len()) {
+            } else if !self.needs_another(streams.len()) {
                 continue;
             }
             let pause = pauses.next();
             streams.push(sleep(pause).then(|()| self.stream()).boxed());
         }
+    }
+
+    /// Returns whether so many streams are too few, because they have been silent for too long.
+    fn needs_another(&self, streams: usize) -> bool {
+        streams == 0 || self.silence(streams).is_some_and(|silence| silence <= Moment::now())
+    }
+
+    /// Returns when another stream is due. A recovery leaves out the earliest one, and a late grant is no silence.
+    fn silence(&self, streams: usize) -> Option<Moment> {
+        let Self { core, lease, begun, .. } = self;
+        if core.recovery.lasts() {
+            return times::silence(lease.sent().max(*begun), lease.ttl, streams + 1);
+        }
+        times::silence(lease.sent(), lease.ttl, streams)
     }
 
     async fn stream(&self) -> StreamEnd {
@@ -101,6 +119,7 @@ impl Renewals<'_> {
         let mut has_answered = false;
         let asking = async {
             sleep(UNPROVEN_STREAM_THRESHOLD).await;
+            self.core.recovery.over().await;
             has_answered = self.lease.sent() < opened && self.ask_time_to_live().await;
             pending().await
         };
@@ -120,10 +139,11 @@ impl Renewals<'_> {
     async fn renew(&self, opened: Moment) -> StreamEnd {
         let mut client = self.requests.client.lease_client();
         let opening = with_first_reply(self.requests.budget.caller.repeats(client.keep_alive(self.lease.id)));
-        let ((renewals, replies), first) = match timeout(times::patience(self.lease.ttl), opening).await {
-            Err(_) => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
-            Ok((Err(error), _)) => return self.broken(error, false).await,
-            Ok((Ok(stream), first)) => (stream, first),
+        let opening = patiently(times::patience(self.lease.ttl), self.core.recovery.over(), opening);
+        let ((renewals, replies), first) = match opening.await {
+            None => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
+            Some((Err(error), _)) => return self.broken(error, false).await,
+            Some((Ok(stream), first)) => (stream, first),
         };
         if let Some(first) = &first {
             self.hear(opened, first);
@@ -138,7 +158,7 @@ impl Renewals<'_> {
         mut replies: LeaseKeepAliveStream,
         mut last: Option<Moment>,
     ) -> StreamEnd {
-        let Self { core, lease, .. } = *self;
+        let Self { core, lease, .. } = self;
         // Sessions that were opened in the same second, or lost their connections in it, renew at different times from
         // then on.
         let mut share = fastrand::f64();
@@ -148,7 +168,8 @@ impl Renewals<'_> {
                 if lease.sent() > *unanswered.front().unwrap_or(&last) {
                     return StreamEnd::Overtaken;
                 }
-                let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
+                let keeps_pace = unanswered.is_empty() || core.recovery.lasts();
+                let due = last + times::interval(lease.ttl, keeps_pace).mul_f64(share);
                 tokio::select! {
                     reply = replies.message() => {
                         match self.take(reply, unanswered.pop_front()).await {
@@ -220,10 +241,13 @@ impl Renewals<'_> {
     /// Accounts for etcd's word that the lease lives for the time `stated`, in answer to a request that was `sent`
     /// then. The store had reached the revision `seen`.
     fn lives(&self, sent: Moment, stated: Duration, seen: Revision) {
-        let Self { core, requests, lease, .. } = *self;
+        let Self { core, requests, lease, .. } = self;
         let renewed = times::renewed(sent, stated, lease.ttl);
         if renewed > lease.sent() {
             lease.renewed(renewed);
+        }
+        if !lease.has_begun() {
+            return;
         }
         if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {
             core.set_health(Health::Safe);
@@ -232,12 +256,12 @@ impl Renewals<'_> {
     }
 
     async fn broken(&self, error: Error, renewed: bool) -> StreamEnd {
-        let Self { core, requests, lease, .. } = *self;
+        let Self { core, requests, lease, .. } = self;
         match verdict(&error) {
             Verdict::NoLease => return StreamEnd::Lost(why_unknown(core, lease).await),
             Verdict::Reauthenticate => {
                 // One member may not answer. Another one can still renew the lease. A slow login goes on meanwhile.
-                let requests = requests.clone();
+                let requests = Requests::clone(requests);
                 let login = tokio::spawn(async move { requests.reauthenticate().await });
                 if let Ok(Ok(Err(refusal))) = timeout(lease.deadline().remaining() / 3, login).await {
                     note_refusal(self.requests, lease, &refusal.to_string());
@@ -261,18 +285,13 @@ fn note_refusal(requests: &Requests, lease: &Lease, error: &str) {
         transport.retry_login_within(until_harm / 2);
     }
     let is_first = lease.refused();
-    if is_first {
+    if is_first && lease.has_begun() {
         tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), %error, "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
     }
 }
 
 fn seconds(ttl: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl).unwrap_or(0))
-}
-
-/// Returns whether so many streams are too few, because they have been silent for too long.
-fn needs_another(lease: &Lease, streams: usize) -> bool {
-    streams == 0 || times::silence(lease.sent(), lease.ttl, streams).is_some_and(|silence| silence <= Moment::now())
 }
 
 /// Returns why etcd does not know the lease on a new stream: an operator has revoked it, or the history was rewound. A

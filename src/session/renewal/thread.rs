@@ -94,7 +94,7 @@ impl Isolation {
                 return Err(Error::InvalidOption { option: "isolated_thread", reason: reason.to_owned() });
             }
         };
-        let mut requests = Requests::new(connected, core.call_limit);
+        let mut requests = Requests::new(connected, core.call_limit, Some(core.recovery.clone()));
         requests.outage = core.outage.clone();
         let renewer = Renewer { core, requests };
         let lease = renewer.first_grant(patience).await?;

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::task::futures::TaskLocalFuture;
 
+use super::recovery::Recovery;
 use super::route_facts::RouteFacts;
 
 /// How many requests reach every member behind a proxy that spreads them: twice round three members.
@@ -21,9 +22,15 @@ tokio::task_local! {
 pub(crate) struct Caller {
     /// Set when a request reaches the transport.
     facts: Arc<OnceLock<Arc<RouteFacts>>>,
+    /// A viewer has none.
+    recovery: Option<Recovery>,
 }
 
 impl Caller {
+    pub(crate) fn new(recovery: Option<Recovery>) -> Self {
+        Self { facts: Arc::default(), recovery }
+    }
+
     /// Lets the transport end `request` early if it is probably lost.
     pub(crate) fn repeats<F: Future>(&self, request: F) -> TaskLocalFuture<Self, F> {
         CALLER.scope(self.clone(), request)
@@ -46,6 +53,11 @@ pub(crate) enum Origin {
 /// Returns whose request the present task makes, and lets a [`Caller`] follow `facts`.
 pub(crate) fn identify(facts: &Arc<RouteFacts>) -> Origin {
     let Ok(caller) = CALLER.try_with(Caller::clone) else { return Origin::User };
-    caller.facts.get_or_init(|| facts.clone());
+    caller.facts.get_or_init(|| {
+        if let Some(recovery) = &caller.recovery {
+            facts.recoveries.add(recovery);
+        }
+        facts.clone()
+    });
     Origin::Crate
 }

@@ -85,7 +85,7 @@ impl Exchange {
         let mut moved = self.end_of_stream(origin);
         let response = tokio::select! {
             biased;
-            response = link.call(request) => response.map_err(|error| after_service(Status::from_error(error)))?,
+            response = link.call(request, origin) => response.map_err(|error| after_service(Status::from_error(error)))?,
             () = self.until_lost(), if origin == Origin::Crate => return Err(abandoned().into()),
             Some(()) = OptionFuture::from(moved.as_mut()) => return Err(abandoned().into()),
         };

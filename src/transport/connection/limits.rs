@@ -1,6 +1,7 @@
-//! The time limits of the connect options that would end a slow login: those for a request and for a ping.
+//! The time limits of the connect options that would end a slow login, or a request during a
+//! [recovery](super::recovery): those for a request and for a ping.
 //!
-//! tonic cannot lift them for one request. So if the options have a user, a link applies them itself.
+//! tonic cannot lift them for one request. So a link applies them itself.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use tonic::transport::Endpoint;
 use tower::BoxError;
 
 use super::pings::PingTimes;
-use crate::transport::options_text::{OptionsText, has_user};
+use super::recovery::patiently;
+use crate::transport::options_text::OptionsText;
 use crate::transport::times::LOGIN_TIMEOUT;
 
 /// A limit that is `None` here stays with tonic.
@@ -22,9 +24,6 @@ pub(crate) struct LinkLimits {
 
 impl LinkLimits {
     pub(crate) fn of(options: &ConnectOptions) -> Self {
-        if !has_user(options) {
-            return Self::default();
-        }
         let text = OptionsText::of(options);
         let pings = text.keep_alive().map(|(interval, timeout)| PingTimes { interval, timeout });
         Self { request: text.timeout(), pings }
@@ -41,13 +40,14 @@ impl LinkLimits {
         endpoint
     }
 
-    /// Awaits `request`, and fails as tonic does if its limit passes.
+    /// Awaits `request`, and fails as tonic does if its limit has passed and a recovery is `over`.
     pub(crate) async fn apply<T, E: Into<BoxError>>(
         self,
+        over: impl Future<Output = ()>,
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T, BoxError> {
         let outcome = match self.request {
-            Some(limit) => tokio::time::timeout(limit, request).await.map_err(|_| TimeoutExpired(()))?,
+            Some(limit) => patiently(limit, over, request).await.ok_or(TimeoutExpired(()))?,
             None => request.await,
         };
         outcome.map_err(Into::into)
@@ -59,8 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limits_are_those_of_options_with_a_user() {
-        assert_eq!(LinkLimits::of(&crate::connect_options()), LinkLimits::default());
+    fn the_limits_are_those_of_the_options() {
         let interval = Duration::from_secs(2);
         let options = ConnectOptions::new().with_user("user", ", timeout: Some(7s)").with_connect_timeout(interval);
         assert_eq!(LinkLimits::of(&options), LinkLimits::default());

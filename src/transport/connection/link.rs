@@ -11,6 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, body::Body};
 use tower::{BoxError, ServiceExt as _, service_fn, util::BoxCloneSyncService};
 
+use super::caller::Origin;
 use super::limits::LinkLimits;
 use super::refusal;
 use super::route_facts::RouteFacts;
@@ -69,15 +70,23 @@ impl Link {
         Ok(Self { at, endpoint: endpoint.uri().clone(), channel, limits, health, token: Arc::default() })
     }
 
-    /// Sends a request. A login has no time limit here.
-    pub(crate) async fn call(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+    /// Sends a request. A login has no time limit here. The user's requests keep theirs during a recovery.
+    pub(crate) async fn call(&self, request: Request<Body>, origin: Origin) -> Result<Response<Body>, BoxError> {
         let is_login = request.uri().path() == AUTHENTICATE;
         let call = async {
             let response = self.channel.clone().oneshot(request).await?;
             Ok::<_, BoxError>(refusal::into_headers(response).await)
         };
-        let response =
-            if is_login { self.health.open_logins.track_future(call).await? } else { self.limits.apply(call).await? };
+        let over = async {
+            if origin == Origin::Crate {
+                self.health.facts.recoveries.any_over().await;
+            }
+        };
+        let response = if is_login {
+            self.health.open_logins.track_future(call).await?
+        } else {
+            self.limits.apply(over, call).await?
+        };
         // etcd does not send this header. nginx and Envoy do.
         if response.headers().contains_key(SERVER) {
             self.health.facts.note_spread();
@@ -101,7 +110,7 @@ impl Link {
                 request.headers_mut().insert(HeaderName::from_static(TOKEN), token.clone());
             }
             let link = link.clone();
-            async move { link.call(request).await }
+            async move { link.call(request, Origin::Crate).await }
         });
         Client::from_channel(etcd_client::Channel::Custom(BoxCloneSyncService::new(channel)), options).await
     }

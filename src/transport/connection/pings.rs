@@ -1,6 +1,6 @@
-//! Ends a connection whose ping has no answer in time, unless a login is on its way there.
+//! Ends a connection whose ping has no answer in time, unless a login is on its way there, or its sessions recover.
 //!
-//! An etcd that checks hundreds of passwords answers pings late, too. To end the connection then would waste its work.
+//! An overloaded etcd answers pings late, too. To end the connection then would waste its work.
 
 use std::io;
 use std::pin::Pin;
@@ -49,11 +49,17 @@ impl PingTimer {
                 self.restart(read);
                 continue;
             }
-            if self.has_pinged && health.open_logins.is_empty() {
+            if self.has_pinged && !waits_longer(health) {
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "operation timed out"));
             }
             self.has_pinged = !health.open_requests.is_empty();
             self.timer.set(sleep(self.times.timeout));
         }
     }
+}
+
+/// A recovery does not keep the user's streams on a connection that seems dead.
+fn waits_longer(health: &LinkHealth) -> bool {
+    let has_users_streams = !health.is_dead.is_closed();
+    !health.open_logins.is_empty() || health.facts.recoveries.all_last() && !has_users_streams
 }

@@ -1,11 +1,15 @@
-//! What the answers on all connections to one cluster have shown of the way there. Nothing is forgotten.
+//! What the answers on all connections to one cluster have shown of the way there, and whether the sessions on them
+//! recover. Nothing that was shown is forgotten.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::recovery::Recoveries;
 
 #[derive(Debug, Default)]
 pub(crate) struct RouteFacts {
     is_spread: AtomicBool,
     has_etcd_answered: AtomicBool,
+    pub(crate) recoveries: Recoveries,
 }
 
 impl RouteFacts {

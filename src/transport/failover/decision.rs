@@ -32,10 +32,17 @@ impl Route {
         let overdue = old.health.unanswered().overdue(begun);
         // A connection that has ended says nothing about the kinds that were on their way.
         self.members.note_failure(old.at, if old.health.is_over() { &[] } else { &overdue });
+        let warning = async {
+            loop {
+                self.facts.recoveries.until_prolonged().await;
+                warn_if_cut_off(old, &self.names);
+            }
+        };
         let found = tokio::select! {
             biased;
             () = old.health.until_fit() => Ok(old.clone()),
             found = search(self, given, Some(old)) => found,
+            never = warning => never,
         };
         let link = match found {
             Ok(link) => link,

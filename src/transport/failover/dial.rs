@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
+use crate::sync::lock;
 use crate::transport::connection::limits::LinkLimits;
 use crate::transport::connection::link::Link;
 use crate::transport::connection::request_kind::RequestKind;
@@ -23,6 +24,9 @@ use crate::transport::times::{HEAD_START, RETRY_INTERVAL};
 /// each new search would dial all members again.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The least time between two connections to a balancer that are silent, while the sessions recover.
+const PATIENT_REDIAL_PAUSE: Duration = Duration::from_secs(2);
+
 /// What the dials of one search share.
 pub(crate) struct Dials<'a> {
     pub(crate) route: &'a Route,
@@ -31,6 +35,8 @@ pub(crate) struct Dials<'a> {
     begun: Instant,
     /// Health checks that are repeated take turns, so that their rate does not grow with the number of members.
     turn: Mutex<()>,
+    /// When the last dial began, unless a member has refused a check since.
+    silent_dial: std::sync::Mutex<Option<Instant>>,
 }
 
 pub(crate) struct Dial {
@@ -42,7 +48,7 @@ pub(crate) struct Dial {
 
 impl<'a> Dials<'a> {
     pub(crate) fn new(route: &'a Route, old: Option<&'a Link>) -> Self {
-        Self { route, old, begun: Instant::now(), turn: Mutex::new(()) }
+        Self { route, old, begun: Instant::now(), turn: Mutex::new(()), silent_dial: None.into() }
     }
 
     /// Returns the link in use, unless its connection has ended.
@@ -62,6 +68,7 @@ impl<'a> Dials<'a> {
 
     /// Returns a link whose member serves: a new one, or the one in use if that is no worse.
     pub(crate) async fn run(&self, dial: &Dial, options: &ConnectOptions) -> Result<Link, Status> {
+        *lock(&self.silent_dial) = Some(Instant::now());
         let link = Link::connect(dial.at, &dial.endpoint, LinkLimits::of(options), &self.route.facts).await?;
         // So the link learns how slow its member is.
         link.health.on_request(RequestKind::Read);
@@ -91,6 +98,17 @@ impl<'a> Dials<'a> {
         self.in_use().map_or(HEAD_START, |old| 2 * old.health.unanswered().least_timeout(Instant::now()))
     }
 
+    /// Returns whether the sessions recover.
+    pub(crate) fn is_patient(&self) -> bool {
+        self.route.facts.recoveries.all_last()
+    }
+
+    /// Returns whether the last dial may have reached a member that is only slow, and still gets time.
+    fn waits_for_silent_dial(&self) -> bool {
+        let pause = PATIENT_REDIAL_PAUSE.max(self.begun.elapsed() / 2);
+        self.is_patient() && lock(&self.silent_dial).is_some_and(|begun| begun.elapsed() < pause)
+    }
+
     /// Returns whether one address may stand for several members.
     pub(crate) fn may_be_balanced(&self) -> bool {
         !self.route.members.is_direct()
@@ -110,6 +128,7 @@ impl<'a> Dials<'a> {
         let is_unused = |dial: &Arc<Dial>| Arc::strong_count(dial) == 1 && !self.is_connected_to(dial.at);
         // Until a member has told, three addresses or more are taken for the members themselves.
         let is_balanced = self.may_be_balanced() && (dialled.len() < 3 || self.route.members.member_list().is_some());
+        let is_balanced = is_balanced && !self.waits_for_silent_dial();
         // An address that fails at once, as the ::1 of `localhost` may, must not cost the other one half of its turns.
         if is_balanced && dialled.len() == 2 && dialled.iter().any(is_unused) {
             return dialled.iter().cloned().collect();
@@ -125,6 +144,7 @@ impl<'a> Dials<'a> {
         let begun = Instant::now();
         loop {
             let Err(status) = link.check(kinds).await else { return Ok(()) };
+            *lock(&self.silent_dial) = None;
             if StatusClass::of(&status) != StatusClass::Unavailable || link.health.is_over() {
                 return Err(status);
             }

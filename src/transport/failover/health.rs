@@ -126,15 +126,18 @@ impl LinkHealth {
 
     /// Returns whether the next request may take this connection.
     pub(crate) fn is_fit(&self) -> bool {
-        !self.is_over() && self.unanswered().due().is_none_or(|due| Instant::now() < due)
+        !self.is_over() && self.due().is_none_or(|due| Instant::now() < due)
+    }
+
+    fn due(&self) -> Option<Instant> {
+        if self.facts.recoveries.all_last() { self.unanswered().due_in_recovery() } else { self.unanswered().due() }
     }
 
     /// Completes when a kind of request is overdue.
     pub(crate) async fn until_overdue(&self) {
         loop {
             let now = Instant::now();
-            let due = self.unanswered().due();
-            match due {
+            match self.due() {
                 None => self.asked.notified().await,
                 Some(due) if due <= now => return,
                 // Another kind may be asked for meanwhile, and be due earlier.

@@ -13,6 +13,7 @@ use tonic::Status;
 
 use crate::error::{Verdict, verdict};
 use crate::transport::connection::link::{Link, status_of, unreachable};
+use crate::transport::connection::recovery::patiently;
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::connection::status_class::StatusClass;
 use crate::transport::times::CALL_TIMEOUT;
@@ -56,7 +57,9 @@ impl Link {
         let token = self.token().filter(|_| kind.is_stream());
         let mut client = self.client_with_token(token, Some(options)).await.map_err(status_of)?;
         let sent = Instant::now();
-        let answer = timeout(CALL_TIMEOUT, send(&mut client, kind)).await.map_err(|_| unreachable("no answer"))?;
+        self.health.unanswered().on_send(sent);
+        let answer = patiently(CALL_TIMEOUT, self.health.facts.recoveries.any_over(), send(&mut client, kind)).await;
+        let answer = answer.ok_or_else(|| unreachable("no answer"))?;
         match answer.map_err(status_of) {
             Ok(Some(header)) => {
                 self.health.read_header(&header.0);
@@ -76,12 +79,15 @@ impl Link {
     }
 }
 
+/// etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no permission.
+pub(crate) fn empty_write() -> Txn {
+    Txn::new().and_then([TxnOp::txn(Txn::new())])
+}
+
 async fn send(client: &mut Client, kind: RequestKind) -> Result<Option<ResponseHeader>, Error> {
     match kind {
         RequestKind::Read | RequestKind::Other => Ok(client.get(ANY_KEY, None).await?.take_header()),
-        // etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no
-        // permission.
-        RequestKind::Write => Ok(client.txn(Txn::new().and_then([TxnOp::txn(Txn::new())])).await?.take_header()),
+        RequestKind::Write => Ok(client.txn(empty_write()).await?.take_header()),
         RequestKind::Grant => {
             // If all writes are slow, the overdue grant is answered meanwhile, and etcd is spared the warning.
             Box::pin(send(client, RequestKind::Write)).await?;

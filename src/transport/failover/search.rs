@@ -9,6 +9,8 @@
 //! 4. What others have told takes part after the given endpoints: the addresses that the members advertise, and the
 //!    earlier addresses of a name that cannot be resolved. There, etcd has to
 //!    [prove](crate::transport::discovery::proof) that it is the same.
+//! 5. While the sessions [recover](crate::transport::Recovery), one silent connection keeps the search open for long.
+//!    An address whose dial has failed is then dialled again soon, and one whose dial is waiting rarely.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -113,7 +115,8 @@ impl<'a> Search<'a> {
 
         while !self.is_at_the_end() {
             // Neither slow look-ups nor ever new addresses may keep the search open.
-            let looks_up_again = !self.first_attempts.is_empty() && next_lookup - begun < connect_timeout;
+            let is_long = next_lookup - begun < connect_timeout || self.dials.is_patient();
+            let looks_up_again = !self.first_attempts.is_empty() && is_long;
             tokio::select! {
                 biased;
                 // The first member that serves wins. After a failure, the next one need not wait.
@@ -154,7 +157,9 @@ impl<'a> Search<'a> {
                 }
                 () = sleep_until(next_redial) => {
                     let dials = self.dials.next_redials(&mut self.dialled);
-                    if !dials.is_empty() {
+                    if self.dials.is_patient() {
+                        redial_pause = RETRY_INTERVAL * if self.dials.may_be_balanced() { 2 } else { 1 };
+                    } else if !dials.is_empty() {
                         let turns = if self.dials.may_be_balanced() { self.dialled.len() / dials.len() } else { 1 };
                         redial_pause = redial_pause.mul_f64(1.0 + turns as f64 / 3.0).min(LONGEST_REDIAL_PAUSE);
                     }

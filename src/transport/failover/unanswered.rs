@@ -8,6 +8,7 @@
 //! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So
 //!    the pauses between searches double, which spares an overloaded etcd. The first one is short, because the search
 //!    may have failed just as an election ended.
+//! 4. A member that has just answered slowly is *busy*. While its sessions recover, only a refusal is overdue there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +34,7 @@ pub(crate) struct Unanswered {
     answers: BTreeMap<RequestKind, Instant>,
     pace: Option<Pace>,
     renewal_pace: Option<Pace>,
+    busy_until: Option<Instant>,
     /// When the first request left after which no byte has come.
     silent_since: Option<Instant>,
     /// How many bytes have come. It wraps around.
@@ -73,9 +75,14 @@ pub(crate) struct Complaint {
 }
 
 impl Unanswered {
+    /// Notes that anything leaves, also a health check.
+    pub(crate) fn on_send(&mut self, now: Instant) {
+        self.silent_since.get_or_insert(now);
+    }
+
     /// Notes a request. Returns whether it begins a wait.
     pub(crate) fn on_request(&mut self, kind: RequestKind, now: Instant) -> bool {
-        self.silent_since.get_or_insert(now);
+        self.on_send(now);
         if self.waits.contains_key(&kind) {
             return false;
         }
@@ -98,6 +105,7 @@ impl Unanswered {
     pub(crate) fn on_response(&mut self, kind: RequestKind, now: Instant) {
         self.answers.insert(kind, now);
         let Some(AnswerWait { since, due, refusal: None, .. }) = self.waits.remove(&kind) else { return };
+        self.busy_until = self.busy_until.max(Some(now + LONGEST_SEARCH_INTERVAL.min(3 * (now - since))));
         let (pace, most) = match kind {
             RequestKind::Renewal => (&mut self.renewal_pace, LONGEST_RENEWAL_TIMEOUT.min(2 * (due - since))),
             _ => (&mut self.pace, CALL_TIMEOUT),
@@ -165,6 +173,12 @@ impl Unanswered {
     /// Returns when the first kind is overdue, unless an answer comes.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.waits.values().map(|wait| wait.due).min()
+    }
+
+    /// Does the same for sessions that recover.
+    pub(crate) fn due_in_recovery(&self) -> Option<Instant> {
+        let busy_until = |wait: &AnswerWait| self.busy_until.filter(|_| wait.refusal.is_none());
+        self.waits.values().filter_map(|wait| busy_until(wait).max(Some(wait.due))).min()
     }
 
     /// Returns the overdue kinds, and reads unless the member has served one `since` then.

@@ -17,7 +17,7 @@ use futures_util::future::{select_ok, try_join};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{HeaderValue, Response, request::Parts};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Status, body::Body};
 
 use super::disabled::{AUTHENTICATE, TOKEN, stale_token};
@@ -25,6 +25,7 @@ use crate::sync::lock;
 use crate::transport::connection::caller::SPREAD_SAMPLES;
 use crate::transport::connection::limits::LinkLimits;
 use crate::transport::connection::link::{Link, status_of, unreachable};
+use crate::transport::connection::recovery::patiently;
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::connection::status_class::StatusClass;
 use crate::transport::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
@@ -86,7 +87,8 @@ async fn probe(link: &Link, token: Option<&HeaderValue>) -> Result<(), Status> {
 async fn overtake(link: &Link, samples: usize) -> Result<(), Status> {
     let without_token = async || {
         let probes = select_ok((0..samples).map(|_| Box::pin(probe(link, None))));
-        timeout(CALL_TIMEOUT, probes).await.map_err(unreachable)?.map(drop)
+        let answer = patiently(CALL_TIMEOUT, link.health.facts.recoveries.any_over(), probes).await;
+        answer.ok_or_else(|| unreachable("no answer"))?.map(drop)
     };
     sleep(SILENCE_THRESHOLD).await;
     let asked = Instant::now();

@@ -10,6 +10,7 @@
 //! 4. A login ends with the last client.
 
 use std::collections::HashMap;
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ impl SharedLogin {
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         // As for any request, the time limit begins when there is a link.
         let limits = links.link_for(RequestKind::Write, Origin::Crate).await?.limits;
-        Ok(limits.apply(self.share(&links, request)).await?.into_response())
+        Ok(limits.apply(ready(()), self.share(&links, request)).await?.into_response())
     }
 
     /// Lets the present pause end within `limit`, but not sooner than a first pause would.

@@ -1,0 +1,134 @@
+//! The steps to a new lease: etcd grants it, and the session puts its session key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::{self, LeaseGrantOptions};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until};
+
+use super::Renewer;
+use crate::clock::Moment;
+use crate::error::{CallError, Error, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
+use crate::session::lease::file::LeaseFile;
+use crate::session::lease::{Lease, random_id};
+
+/// Users filter by this target.
+pub(super) const TARGET: &str = "tenure::session::renewal";
+
+/// How long to wait for a lease before another member is asked, so that a member that hangs does not use up all the
+/// time.
+const FIRST_HEDGE_DELAY: Duration = Duration::from_millis(200);
+
+/// What all tries to get one lease share.
+pub(super) struct WantedLease {
+    /// We choose the id. If etcd's answer is lost, we can ask for the same lease again, or revoke it.
+    pub(super) id: i64,
+    file: Option<LeaseFile>,
+    /// No try was sent earlier.
+    since: Moment,
+}
+
+impl Renewer {
+    pub(super) async fn want_lease(&self) -> WantedLease {
+        let file = if let Some(dir) = &self.core.lease_dir { dir.create().await } else { None };
+        let id = file.as_ref().map_or_else(random_id, |file| file.lease);
+        WantedLease { id, file, since: Moment::now() }
+    }
+
+    /// Asks for the lease. Its time counts from the sending of the request that has created it.
+    pub(super) async fn grant(&self, wanted: &WantedLease, until: Instant) -> Result<Arc<Lease>> {
+        let WantedLease { id, since, .. } = *wanted;
+        let asked = self.core.ttl;
+        let epoch = self.core.kv.epoch();
+        let seconds = i64::try_from(asked.as_secs()).expect("checked by the builder");
+        let grant = || {
+            let mut client = self.requests.client.lease_client();
+            let sent = Moment::now();
+            async move {
+                match client.grant(seconds, Some(LeaseGrantOptions::new().with_id(id))).await {
+                    // Any earlier try was successful, but its answer was lost. etcd never grants less than we ask for.
+                    Err(error) if is_granted_before(&error) => Ok((asked, since)),
+                    // kine answers so. It can neither renew nor revoke a lease, so nothing may be written there.
+                    Ok(granted) if granted.id() != id => Err(tonic::Status::unimplemented(NO_FULL_ETCD).into()),
+                    granted => Ok((Duration::from_secs(u64::try_from(granted?.ttl()).unwrap_or(0)), sent)),
+                }
+            }
+        };
+        let (ttl, sent) = self.answer(until, grant).await?;
+        Ok(Arc::new(Lease::new(id, ttl, sent, epoch, self.core.revoker())))
+    }
+
+    pub(super) async fn put_key(&self, lease: &Lease, until: Instant) -> Result<()> {
+        let id = lease.id;
+        let put = || {
+            let core = self.core.clone();
+            let kv = self.requests.kv.clone();
+            async move { core.put_session_key(kv, id).await }
+        };
+        let revision = self.answer(until, put).await?;
+        lease.learn_session_key_revision(revision);
+        Ok(())
+    }
+
+    /// Takes the last steps before the session uses a lease.
+    pub(super) async fn accept(&self, wanted: WantedLease, lease: &Lease) {
+        let core = &self.core;
+        if let Some((dir, file)) = core.lease_dir.as_ref().zip(wanted.file) {
+            dir.attach(file, lease).await;
+        }
+        core.remember_lease(&self.requests, lease, 0);
+        if lease.ttl > core.ttl {
+            tracing::info!(target: TARGET, asked = ?core.ttl, granted = ?lease.ttl, "etcd raised the TTL to its minimum");
+        }
+    }
+
+    /// The reply to a call, which is made again, perhaps to another member, if it takes long. The token is refreshed
+    /// for the next one where that is what failed it. The answer to each call is waited for, in a task: a connection
+    /// ends after some 1,000 answers to requests that were given up, and with it every session on it.
+    async fn answer<T, F>(&self, until: Instant, call: impl Fn() -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, etcd_client::Error>> + Send + 'static,
+    {
+        let begun = Instant::now();
+        let mut answers = FuturesUnordered::new();
+        while Instant::now() < until {
+            answers.push(tokio::spawn(self.requests.call(call())));
+            let task = tokio::select! {
+                biased;
+                task = answers.select_next_some() => task,
+                () = sleep_until(until) => break,
+                () = self.until_hedge(begun) => continue,
+            };
+            // The task fails only if the runtime shuts down.
+            let Ok(answer) = task else { return Err(Error::Closed) };
+            match answer {
+                Ok(reply) => return Ok(reply),
+                Err(error) if error.is_abandoned() => {}
+                Err(CallError::TimedOut) => break,
+                Err(CallError::Etcd(error)) => {
+                    if verdict(&error) == Verdict::Reauthenticate {
+                        self.requests.reauthenticate().await?;
+                    }
+                    return Err(Error::from(error).at(&self.requests.endpoints));
+                }
+            }
+        }
+        Err(Error::Unknown)
+    }
+
+    /// Completes when a call that was `begun` then may be hedged. During a recovery, a probe goes in the place of each
+    /// hedge, until one shows that etcd is not slow.
+    async fn until_hedge(&self, begun: Instant) {
+        loop {
+            // Wait longer each time, in case the whole cluster is slow.
+            self.requests.acquire_hedge(FIRST_HEDGE_DELAY.max(begun.elapsed() / 5)).await;
+            self.probe().await;
+            if !self.requests.recovery.lasts() {
+                return;
+            }
+        }
+    }
+}

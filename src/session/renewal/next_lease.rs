@@ -1,0 +1,151 @@
+//! Gets a new lease after a loss, without making the load on etcd worse.
+//!
+//! 1. The session has no hold left to lose, so it [recovers](crate::transport::Recovery): it waits for slow answers.
+//! 2. The recovery ends when etcd answers the session key or a probe promptly, since older requests are probably lost then. It also ends
+//!    with the first hold, with the session, and at the latest [`RECOVERY_TIMEOUT`] after the grant.
+//! 3. A lease that comes late is renewed before the session uses it. A new one would come as late.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout};
+
+use super::grant::{TARGET, WantedLease};
+use super::{Kept, Renewer};
+use crate::backoff::{self, Delays};
+use crate::error::{Error, Loss, Result};
+use crate::session::core::{Core, Phase};
+use crate::session::lease::Lease;
+use crate::transport::warnings::LoggedCauses;
+use crate::transport::{RECOVERY_TIMEOUT, SILENCE_THRESHOLD, empty_write};
+
+/// The failures since the loss.
+struct FailedGrants<'a> {
+    core: &'a Core,
+    /// It is revoked after the first try, so that etcd has one write of the session at a time.
+    lost: Option<Arc<Lease>>,
+    delays: Delays,
+    causes: LoggedCauses,
+}
+
+impl FailedGrants<'_> {
+    fn revoke_lost(&mut self) {
+        if let Some(lost) = self.lost.take() {
+            lost.revoke_when_unused();
+        }
+    }
+
+    /// Reports why the session has no lease yet, and waits until it may try again, or is closed.
+    async fn pause_after(&mut self, error: Error) {
+        self.causes.once(&error, || tracing::warn!(target: TARGET, %error, "no new lease yet"));
+        self.core.phase.send_modify(|phase| {
+            if let Phase::Between { refusal, .. } = phase {
+                *refusal = error.is_final().then(|| Arc::new(error));
+            }
+        });
+        self.core.closing.run_until_cancelled(self.core.acquire_retry(&mut self.delays)).await;
+    }
+}
+
+impl Renewer {
+    /// Returns the next lease, or `None` if the session was closed before there was one.
+    pub(super) async fn next_lease(&self, lost: Arc<Lease>) -> Option<Kept<'_>> {
+        let core = &self.core;
+        let mut failures =
+            FailedGrants { core, lost: Some(lost), delays: backoff::delays(), causes: LoggedCauses::default() };
+        while !core.closing.is_cancelled() {
+            let wanted = self.want_lease().await;
+            let Some(lease) = self.until_granted(&wanted, &mut failures).await else {
+                core.revoker().try_once(wanted.id);
+                break;
+            };
+            let mut kept = Kept::new(self, lease.clone());
+            let prepared = tokio::select! {
+                biased;
+                () = core.closing.cancelled() => Err(Error::Closed),
+                loss = &mut kept.renewals => Err(loss.into()),
+                prepared = timeout(RECOVERY_TIMEOUT, self.prepare(&lease, &mut failures)) => {
+                    prepared.unwrap_or(Err(Error::Unknown))
+                }
+            };
+            let Err(error) = prepared else {
+                self.accept(wanted, &lease).await;
+                return Some(kept);
+            };
+            drop(kept);
+            lease.end(Loss::Expired);
+            lease.revoke_when_unused();
+            if !core.closing.is_cancelled() {
+                failures.pause_after(error).await;
+            }
+        }
+        failures.revoke_lost();
+        None
+    }
+
+    /// Asks for the same lease until etcd has granted it, or the session is closed.
+    async fn until_granted(&self, wanted: &WantedLease, failures: &mut FailedGrants<'_>) -> Option<Arc<Lease>> {
+        let core = &self.core;
+        while !core.closing.is_cancelled() {
+            core.recovery.begin();
+            let mut granting = pin!(self.grant(wanted, Instant::now() + RECOVERY_TIMEOUT));
+            let Some(granted) = core.closing.run_until_cancelled(&mut granting).await else {
+                failures.revoke_lost();
+                core.finish();
+                // The revocation must not overtake the grant.
+                let _ = timeout(core.call_limit, granting).await;
+                break;
+            };
+            failures.revoke_lost();
+            match granted {
+                Ok(lease) => return Some(lease),
+                Err(error) => failures.pause_after(error).await,
+            }
+        }
+        None
+    }
+
+    /// Puts the session key of a lease that is being renewed, and waits until it has enough time left.
+    async fn prepare(&self, lease: &Lease, failures: &mut FailedGrants<'_>) -> Result<()> {
+        loop {
+            let sent = Instant::now();
+            match self.put_key(lease, sent + RECOVERY_TIMEOUT).await {
+                Ok(()) if sent.elapsed() < SILENCE_THRESHOLD => break self.core.recovery.end(),
+                Ok(()) => break,
+                Err(error) if error.is_transient() => failures.pause_after(error).await,
+                Err(error) => return Err(error),
+            }
+        }
+        lease.until_fresh().await;
+        Ok(())
+    }
+
+    /// Ends the recovery in time. Meanwhile it probes, if a request may have met a member that hangs. The built-in
+    /// connection finds that out by itself.
+    pub(super) async fn finish_recovery(&self) {
+        let recovery = &self.core.recovery;
+        let probing = async {
+            let mut pause = self.core.call_limit;
+            while recovery.lasts() {
+                self.requests.acquire_hedge(pause).await;
+                self.probe().await;
+                pause *= 2;
+            }
+        };
+        let _ = timeout(RECOVERY_TIMEOUT, probing).await;
+        recovery.end();
+    }
+
+    /// Ends a recovery if etcd answers a write promptly.
+    pub(super) async fn probe(&self) {
+        if !self.core.recovery.lasts() {
+            return;
+        }
+        let mut kv = self.requests.kv.clone();
+        // In a task, so that the budget learns of a late answer.
+        let answer = tokio::spawn(self.requests.call(async move { kv.txn(empty_write()).await }));
+        if let Ok(Ok(Ok(_))) = timeout(SILENCE_THRESHOLD, answer).await {
+            self.core.recovery.end();
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The time after the loss of a lease, in which a session waits for slow answers instead of asking again.
+//!
+//! If etcd was away for a TTL, a whole fleet comes back at once. etcd goes on working on a request that has timed out.
+//! So requests that are repeated because they are slow would keep it overloaded for ever.
+//!
+//! 1. While a session *recovers*, a time limit does not end a request that would then be sent again. It goes on until
+//!    the recovery is over, for [`RECOVERY_TIMEOUT`] at most.
+//! 2. A request is still repeated if it has failed, or if it is [probably lost](super::exchange).
+//! 3. A connection is patient, too, but only while all sessions on it recover.
+//!
+//! `session/renewal/next_lease.rs` says when a recovery begins and ends.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::sync::lock;
+use crate::transport::times::{CALL_TIMEOUT, RECOVERY_TIMEOUT};
+
+/// Whether a session recovers.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Recovery(Arc<watch::Sender<bool>>);
+
+impl Recovery {
+    pub(crate) fn begin(&self) {
+        self.0.send_replace(true);
+    }
+
+    pub(crate) fn end(&self) {
+        self.0.send_if_modified(std::mem::take);
+    }
+
+    pub(crate) fn lasts(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    /// Completes when the session does not recover.
+    pub(crate) async fn over(&self) {
+        let _ = self.0.subscribe().wait_for(|lasts| !lasts).await;
+    }
+}
+
+/// The recoveries of the sessions that share a connection.
+#[derive(Debug, Default)]
+pub(crate) struct Recoveries(Mutex<Vec<Weak<watch::Sender<bool>>>>);
+
+impl Recoveries {
+    pub(super) fn add(&self, recovery: &Recovery) {
+        let mut all = lock(&self.0);
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&recovery.0));
+    }
+
+    /// Returns whether there are sessions, and all of them recover.
+    pub(crate) fn all_last(&self) -> bool {
+        let all = lock(&self.0);
+        let mut lasts = all.iter().filter_map(Weak::upgrade).map(|lasts| *lasts.borrow()).peekable();
+        lasts.peek().is_some() && lasts.all(|lasts| lasts)
+    }
+
+    /// Completes when that is not so.
+    pub(crate) async fn any_over(&self) {
+        let mut ends: FuturesUnordered<_> = lock(&self.0)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|lasts| async { Recovery(lasts).over().await })
+            .collect();
+        ends.next().await;
+    }
+
+    /// Completes when a wait that begins now may be going on only because of a recovery.
+    pub(crate) async fn until_prolonged(&self) {
+        sleep(CALL_TIMEOUT).await;
+        while !self.all_last() {
+            sleep(CALL_TIMEOUT).await;
+        }
+    }
+}
+
+/// Awaits `request` for its `usual` time limit, and then until a recovery is `over`. Returns `None` if it times out.
+pub(crate) async fn patiently<F: Future>(
+    usual: Duration,
+    over: impl Future<Output = ()>,
+    request: F,
+) -> Option<F::Output> {
+    let mut request = pin!(request);
+    if let Ok(answer) = timeout(usual, &mut request).await {
+        return Some(answer);
+    }
+    tokio::select! {
+        biased;
+        () = over => None,
+        answer = timeout(RECOVERY_TIMEOUT.saturating_sub(usual), request) => answer.ok(),
+    }
+}
