@@ -1,7 +1,7 @@
 // Measures go.etcd.io/etcd/client/v3/concurrency, the reference implementation of locks and elections on etcd, so
 // that others can be compared with it on the same machine and the same server.
 //
-// Every subcommand prints exactly one JSON object on one line. One that does not exist exits with notOffered.
+// Every subcommand but fleet prints exactly one JSON object on one line. One that does not exist exits with notOffered.
 
 //go:debug default=go1.24
 package main
@@ -125,6 +125,7 @@ var commands = map[string]command{
 	"queue":       {"enqueue W waiters behind a holder, then drain the queue", runQueue},
 	"election":    {"campaign/resign hand-off, observer delay, fail-over", runElection},
 	"herd":        {"watch events and messages the server sends per release", runHerd},
+	"fleet":       {"candidates that campaign until they are killed, and their state ten times a second", runFleet},
 }
 
 // flags makes a flag set that has the settings common to all subcommands.

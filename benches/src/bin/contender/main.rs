@@ -11,6 +11,7 @@ mod crash;
 mod distribution;
 mod election;
 mod failover;
+mod fleet;
 mod floor;
 mod handoff;
 mod impatient;
@@ -64,6 +65,8 @@ enum Measurement {
     Election(election::Options),
     /// Leaders with a lease directory that are killed, and what the directory costs a lock.
     Crash(crash::Options),
+    /// Candidates that campaign until they are killed. Prints their state ten times a second.
+    Fleet(fleet::Options),
     /// A part of the waiters, in a process of its own.
     #[command(hide = true)]
     Share(share::Options),
@@ -103,6 +106,7 @@ async fn main() -> ExitCode {
         Measurement::Sessions(options) => sessions::run(options).await,
         Measurement::Election(options) => election::run(options).await,
         Measurement::Crash(options) => crash::run(options).await,
+        Measurement::Fleet(options) => fleet::run(options).await,
         Measurement::Share(options) => share::run(options).await,
         Measurement::Listen(options) => floor::listener::run(options).await,
         Measurement::Lead(options) => failover::lead(options).await,
