@@ -1,6 +1,8 @@
 //! Measures Tenure, the floor and the other libraries in turn, against the same etcd servers, and writes the report.
 
+mod comeback;
 mod contenders;
+mod cores;
 mod figure;
 mod machine;
 mod place;
@@ -24,11 +26,16 @@ use crate::machine::Machine;
 use crate::records::Records;
 use crate::run::Run;
 
+const BUDGET: Duration = Duration::from_secs(860);
+/// The whole row `comeback` has 21 measurements. Each takes up to two minutes if its fleet does not come back.
+const COMEBACK_BUDGET: Duration = Duration::from_secs(2_700);
+
 #[derive(Parser)]
 #[command(
     name = "scripts/bench",
     about = "Measures Tenure, what etcd itself takes, and Tenure's peers, alternately against the same etcds",
-    after_help = "Writes records.jsonl, report.md and plots into target/bench-results. A run takes 15 minutes at most.\n\n\
+    after_help = "Writes records.jsonl, report.md and plots into target/bench-results. A run takes 15 minutes at most, \
+                  or 45 with `--only comeback`.\n\n\
                   \x20 TENURE_ETCD   the etcd server to measure with, rather than 3.7"
 )]
 struct Options {
@@ -38,9 +45,12 @@ struct Options {
     /// Only this row; may be repeated.
     #[arg(long, value_name = "ROW", value_parser = plan::ROWS)]
     only: Vec<String>,
-    /// Ends the measuring after this many seconds.
-    #[arg(long, value_name = "SECONDS", default_value_t = 860)]
-    budget: u64,
+    /// Ends the measuring after this many seconds [default: 860, or 2700 with `--only comeback`].
+    #[arg(long, value_name = "SECONDS")]
+    budget: Option<u64>,
+    /// Sessions of the row `comeback`.
+    #[arg(long, value_name = "SESSIONS", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
+    fleet: u32,
     /// Measures another build of `contender`, too.
     #[arg(long, value_name = "PROGRAM")]
     baseline: Option<PathBuf>,
@@ -52,6 +62,16 @@ struct Options {
     needs_peers: bool,
     #[arg(long, hide = true, default_value = "target/bench-results")]
     results: PathBuf,
+}
+
+impl Options {
+    fn budget(&self) -> Duration {
+        match self.budget {
+            Some(seconds) => Duration::from_secs(seconds),
+            None if self.only.iter().any(|row| row == plan::comeback::ROW) => COMEBACK_BUDGET,
+            None => BUDGET,
+        }
+    }
 }
 
 #[tokio::main]
@@ -67,8 +87,9 @@ async fn main() -> ExitCode {
 
 async fn bench(options: Options) -> Result<ExitCode> {
     let begun = Instant::now();
+    let end = begun + options.budget();
     let mut contenders = Contenders::find(options.peers.as_deref(), options.baseline)?;
-    let mut work = plan::work(&options.only);
+    let mut work = plan::work(&options.only, options.fleet);
     if options.check {
         contenders.leave_out_redis();
         targets::narrow(&mut work);
@@ -85,7 +106,7 @@ async fn bench(options: Options) -> Result<ExitCode> {
         eprintln!("{name} is left out: {reason}");
     }
 
-    let run = Run::new(&contenders, &work, begun + Duration::from_secs(options.budget));
+    let run = Run::new(&contenders, &work, end);
     run.everything(&mut records).await?;
 
     let report = table::report(&machine, &records, &work, &contenders);

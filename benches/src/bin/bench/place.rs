@@ -59,7 +59,7 @@ impl fmt::Display for Place {
 
 pub struct Running {
     // Dropped in this order: first the processes, then the directory that they write to.
-    etcd: Etcd,
+    pub etcd: Etcd,
     _dir: Option<TempDir>,
 }
 

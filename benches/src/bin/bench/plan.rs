@@ -1,14 +1,16 @@
 //! Which program measures what, with which arguments, and which figures are shown.
 
+pub mod comeback;
 mod crash;
 pub mod crowd;
 mod names;
 
+use crate::comeback::Comeback;
 use crate::contenders::{BASELINE, DIRECT, FLOOR, GO, RING, TENURE};
 use crate::figure::{Figure, Unit};
 use crate::place::Place;
 
-pub const ROWS: [&str; 15] = [
+pub const ROWS: [&str; 16] = [
     "uncontended",
     "kinds",
     "handoff",
@@ -24,6 +26,7 @@ pub const ROWS: [&str; 15] = [
     "names",
     "queue",
     "crowd",
+    comeback::ROW,
 ];
 
 /// Waiters of the hand-offs between processes.
@@ -63,6 +66,8 @@ pub struct Case {
     pub peer_rounds: usize,
     /// On an etcd of its own for each, because its memory is looked at.
     pub fresh: bool,
+    /// If set, the program only runs a fleet, and the benchmark itself measures.
+    pub comeback: Option<Comeback>,
     pub figures: Vec<Figure>,
 }
 
@@ -103,7 +108,7 @@ impl Work {
     }
 }
 
-pub fn work(only: &[String]) -> Work {
+pub fn work(only: &[String], fleet: u32) -> Work {
     let mut cases = vec![uncontended(), kinds()];
     cases.extend(BETWEEN.map(between));
     cases.extend(BETWEEN.map(worked));
@@ -114,6 +119,11 @@ pub fn work(only: &[String]) -> Work {
     // The long ones last, so that what is missing when the time is over is one of them.
     cases.extend(QUEUED.into_iter().flat_map(queues));
     cases.extend(crowd::cases());
+    if only.is_empty() {
+        cases.push(comeback::sample(fleet));
+    } else {
+        cases.extend(comeback::cases(fleet));
+    }
     cases.retain(|case| only.is_empty() || only.iter().any(|row| row == case.row));
     Work { cases }
 }
@@ -150,6 +160,7 @@ fn uncontended() -> Case {
         rounds: 7,
         peer_rounds: 3,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("lock (floor: put)", "beside_lock|lock", "floor_put"),
             micros("unlock (floor: delete)", "beside_unlock|unlock", "floor_delete"),
@@ -180,6 +191,7 @@ fn kinds() -> Case {
         rounds: 3,
         peer_rounds: 0,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("read and unlock (floor: a mutex)", "read", "mutex"),
             micros("write and unlock (floor: a mutex)", "write", "mutex"),
@@ -218,6 +230,7 @@ fn between(waiters: usize) -> Case {
         rounds: 7,
         peer_rounds: 3,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("hand-off (floor: delete to event)", "handoff", "delete_to_event"),
             figure("hand-offs", "handoffs_s", Unit::PerSecond),
@@ -248,6 +261,7 @@ fn worked(waiters: usize) -> Case {
         rounds: 5,
         peer_rounds: 1,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("hand-off (floor: delete to event)", "handoff", "delete_to_event"),
             figure("mean, µs", "handoff.mean_us", Unit::Count),
@@ -274,6 +288,7 @@ fn waited() -> Case {
         rounds: 3,
         peer_rounds: 1,
         fresh: false,
+        comeback: None,
         figures: vec![micros("hand-off (floor: delete to event)", "handoff", "delete_to_event")],
     }
 }
@@ -295,6 +310,7 @@ fn inside(tasks: usize) -> Case {
         rounds: 5,
         peer_rounds: 1,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("hand-off", "handoff", ""),
             Figure { floor: "keys_s", ..figure("hand-offs", "handoffs_s", Unit::PerSecond) },
@@ -324,6 +340,7 @@ fn spread((sessions, tasks): (usize, usize)) -> Case {
         rounds: 5,
         peer_rounds: 0,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("hand-off", "handoff", ""),
             figure("hand-offs", "handoffs_s", Unit::PerSecond),
@@ -350,6 +367,7 @@ fn impatient() -> Case {
         rounds: 3,
         peer_rounds: 3,
         fresh: false,
+        comeback: None,
         figures: vec![
             figure("holds", "grants_s", Unit::PerSecond),
             figure("tries", "tries_s", Unit::PerSecond),
@@ -374,6 +392,7 @@ fn leader() -> Case {
         rounds: 5,
         peer_rounds: 2,
         fresh: false,
+        comeback: None,
         figures: vec![
             micros("hand-off (floor: delete to event)", "handover", "delete_to_event"),
             micros("resign to what an observer sees", "observer_since_resign", "delete_to_event"),
@@ -398,6 +417,7 @@ fn failover() -> Case {
         rounds: 1,
         peer_rounds: 1,
         fresh: false,
+        comeback: None,
         figures: vec![
             figure("SIGKILL (peers: no more renewals)", "failover_kill|failover_orphan", Unit::Seconds),
             figure(
@@ -426,6 +446,7 @@ fn outage() -> Case {
         rounds: 1,
         peer_rounds: 0,
         fresh: true,
+        comeback: None,
         figures: vec![figure("until all have had the lock, ms", "emptied_ms", Unit::Millis)],
     }
 }
@@ -448,6 +469,7 @@ fn queues(waiters: usize) -> impl Iterator<Item = Case> {
             rounds: 3,
             peer_rounds: 1,
             fresh: true,
+            comeback: None,
             figures: vec![
                 figure("queue up, ms", "enqueue_watching_ms|enqueue_keys_ms", Unit::Millis),
                 Figure { floor: "bare_deletes_ms", ..figure("drain, ms", "emptied_ms|drain_ms", Unit::Millis) },

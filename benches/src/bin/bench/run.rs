@@ -1,6 +1,6 @@
 //! Runs all programs in turn, round after round, until everything is measured or the time is over.
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::comeback;
 use crate::contenders::Contenders;
 use crate::figure::{leaf, number, shown};
 use crate::place::{Place, Running};
@@ -68,18 +69,19 @@ impl<'a> Run<'a> {
                 if Instant::now() >= self.end {
                     return Ok(());
                 }
-                let own;
-                let etcd = if case.fresh {
-                    own = place.start().await?;
-                    &own
+                self.tell(&format!("{}: {}: {contender}", place.id(), case.title));
+                let outcome = if let Some(comeback) = case.comeback {
+                    let measuring = comeback.measure(place, self.contenders.program(contender), arguments);
+                    self.within(comeback::TOTAL_LIMIT, measuring).await?
+                } else if case.fresh {
+                    self.within(LIMIT, self.once(contender, arguments, &place.start().await?)).await?
                 } else {
-                    match &mut common {
+                    let etcd = match &mut common {
                         Some(etcd) => etcd,
                         none => none.insert(place.start().await?),
-                    }
+                    };
+                    self.within(LIMIT, self.once(contender, arguments, etcd)).await?
                 };
-                self.tell(&format!("{}: {}: {contender}", place.id(), case.title));
-                let outcome = self.once(contender, arguments, etcd).await?;
                 self.report(place, case, contender, &outcome);
                 let case = case.id.clone();
                 let contender = contender.to_owned();
@@ -89,26 +91,25 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
+    /// Ends a measurement after `limit`, or soon after the end of the run.
+    async fn within(&self, limit: Duration, measuring: impl Future<Output = Result<Outcome>>) -> Result<Outcome> {
+        let limit = limit.min(self.end.saturating_duration_since(Instant::now()) + Duration::from_secs(10));
+        let outcome = timeout(limit, measuring).await;
+        outcome.unwrap_or_else(|_| Ok(Outcome::Failed(format!("not done after {} s", limit.as_secs()))))
+    }
+
     async fn once(&self, contender: &str, arguments: &str, etcd: &Running) -> Result<Outcome> {
         let mut command = Command::new(self.contenders.program(contender));
         command.args(arguments.split(' ')).args(etcd.flags());
         command.stdin(Stdio::null()).kill_on_drop(true);
-        let limit = LIMIT.min(self.end.saturating_duration_since(Instant::now()) + Duration::from_secs(10));
-        let Ok(output) = timeout(limit, command.output()).await else {
-            return Ok(Outcome::Failed(format!("not done after {} s", limit.as_secs())));
-        };
-        let output = output?;
+        let output = command.output().await?;
         let said = String::from_utf8_lossy(&output.stdout);
         match (output.status.code(), said.trim().lines().last()) {
             (Some(0), Some(line)) => match serde_json::from_str(line) {
                 Ok(answer) => Ok(judged(answer)),
                 Err(error) => Ok(Outcome::Failed(format!("{error}: {line}"))),
             },
-            (Some(NOT_OFFERED), _) => Ok(Outcome::NotOffered),
-            _ => {
-                let error = String::from_utf8_lossy(&output.stderr);
-                Ok(Outcome::Failed(error.trim().lines().last().unwrap_or("it failed without a word").to_owned()))
-            }
+            _ => Ok(unmeasured(&output)),
         }
     }
 
@@ -131,6 +132,15 @@ impl<'a> Run<'a> {
         let line = format!("{at:>3}/{all} {}: {}: {contender}: {outcome}", place.id(), case.title);
         self.bar.suspend(|| eprintln!("{line}"));
     }
+}
+
+/// Says why a program ended without an answer.
+pub fn unmeasured(output: &Output) -> Outcome {
+    if output.status.code() == Some(NOT_OFFERED) {
+        return Outcome::NotOffered;
+    }
+    let error = String::from_utf8_lossy(&output.stderr);
+    Outcome::Failed(error.trim().lines().last().unwrap_or("it failed without a word").to_owned())
 }
 
 /// An answer that is a failure, or that lacks what can be worked out.

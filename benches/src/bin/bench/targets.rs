@@ -4,12 +4,12 @@
 
 use std::fmt;
 
-use crate::contenders::{Contenders, FLOOR, RING};
-use crate::figure::shown;
-use crate::plan::{FAILOVER_TTL, OUTAGE, Work, crowd};
+use crate::contenders::{Contenders, FLOOR, GO, RING};
+use crate::figure::{median, number, shown};
+use crate::plan::{FAILOVER_TTL, OUTAGE, Work, comeback, crowd};
 use crate::records::{Of, Records};
 use Limit::{AtLeast, AtMost};
-use Measure::{Largest, OverFew, OverFloor, OverOwn, OverPeers, OverRing, PercentOf, Size, UnderPeers};
+use Measure::{Largest, OverFew, OverFloor, OverGo, OverOwn, OverPeers, OverRing, PercentOf, Size, UnderPeers};
 
 /// Crowds of 5,000 overload two cores, so they are only reported.
 const CROWDS: &[&str] = &["crowd/mutex/2500", "crowd/election/2500", "crowd/semaphore/2500"];
@@ -20,7 +20,7 @@ const SAME: f64 = 1.05;
 /// Where Tenure and etcd-client both wait for one commit, either can be ahead by this factor.
 const ONE_COMMIT: f64 = 1.15;
 
-const TARGETS: [Target; 22] = [
+const TARGETS: [Target; 23] = [
     Target {
         says: "uncontended lock and unlock, p50, × the same two requests",
         cases: &["uncontended"],
@@ -154,6 +154,12 @@ const TARGETS: [Target; 22] = [
         measure: OverOwn("locks.locks_s", "bare.locks_s"),
         limit: AtLeast(2.0),
     },
+    Target {
+        says: "a fleet is back after etcd was away, × Go's time",
+        cases: comeback::CASES,
+        measure: OverGo("back_ms"),
+        limit: AtMost(3.0),
+    },
 ];
 
 struct Target {
@@ -182,6 +188,8 @@ enum Measure {
     OverRing(&'static str),
     /// Divided by the figure of the best other etcd client in the same round.
     OverPeers(&'static str),
+    /// The median of a time, divided by Go's median. A round of Tenure that timed out counts as infinitely long.
+    OverGo(&'static str),
     /// By which factor it is smaller than the second figure, of the best other etcd client in the same round.
     UnderPeers(&'static str, &'static str),
 }
@@ -216,6 +224,14 @@ impl Target {
                     AtMost(_) => ratios.reduce(f64::max),
                     AtLeast(_) => ratios.reduce(f64::min),
                 }
+            }
+            OverGo(path) => {
+                let go = records.median(Of { case: comeback::with_go(of.case), contender: GO, ..of }, path)?;
+                let time = |answer| match number(answer, "time_outs") {
+                    Some(1.0..) => Some(f64::INFINITY),
+                    _ => number(answer, path),
+                };
+                Some(median(records.answers(of).filter_map(|(_, answer)| time(answer)))? / go)
             }
             UnderPeers(path, theirs) => {
                 let ratio = |contender| records.ratio((Of { contender, ..of }, theirs), (of, path));
@@ -279,7 +295,7 @@ pub fn narrow(work: &mut Work) {
             // The least number whose median ignores a disturbed round.
             case.rounds = 3;
             case.peer_rounds = 3;
-        } else {
+        } else if !targets.iter().any(|target| matches!(target.measure, OverGo(_))) {
             case.go = None;
             case.others = None;
         }

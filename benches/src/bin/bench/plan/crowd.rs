@@ -32,6 +32,7 @@ fn at_once(kind: &str, sessions: usize) -> Case {
         rounds: if sessions == BASELINE_SESSIONS { 3 } else { 1 },
         peer_rounds: 0,
         fresh: true,
+        comeback: None,
         figures: vec![
             figure("until all stand in the queue and etcd is calm, ms", "calm_ms", Unit::Millis),
             figure("leases lost", "lost_leases", Unit::Count),

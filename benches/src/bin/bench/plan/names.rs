@@ -24,6 +24,7 @@ fn case(tasks: usize) -> Case {
         peer_rounds: 0,
         // Its many revisions would slow down what is measured next.
         fresh: true,
+        comeback: None,
         figures: vec![
             Figure {
                 floor: "bare.locks_s",
