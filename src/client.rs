@@ -10,7 +10,7 @@
 //! | [`requests`] | How long may a call take, and when is it retried? |
 //! | [`budget`] | How many hedged requests and retries may be sent while etcd is slow? |
 //! | [`outage`] | When does a back-off end early? |
-//! | [`watch_token`] | Has etcd refused a watch for good, or has only the token expired? |
+//! | [`watch`] | How do many watches share a stream? |
 //! | [`chunks`] | How are many keys read at once? |
 //! | [`kv`] | How are keys read and written? Every reply is checked for a rewind here. |
 //! | [`denial`] | Which keys has a request asked for that etcd has denied? |
@@ -31,7 +31,7 @@ mod linger;
 mod outage;
 pub(crate) mod patience;
 pub(crate) mod requests;
-pub(crate) mod watch_token;
+pub(crate) mod watch;
 
 pub use self::connect::{connect_client, connect_options};
 pub use self::endpoints::Endpoints;

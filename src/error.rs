@@ -15,8 +15,8 @@ pub(crate) use self::remark::with_remark;
 #[cfg(feature = "fake")]
 pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
-    Verdict, abandoned, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token, lacks_user,
-    shows_wrong_setting, unsent, verdict,
+    Verdict, abandoned, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token, is_wrong_password,
+    lacks_user, shows_wrong_setting, unsent, verdict,
 };
 pub(crate) use self::text::{
     NO_FULL_ETCD, NO_MEMBER, NO_PORT, after_service, explain, explain_tls_options, said, system_words,

@@ -1,9 +1,11 @@
 //! Looking at locks and elections without taking part.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::requests::Requests;
+use crate::client::watch::shared::SharedStreams;
 use crate::clock::wall_time;
 use crate::election::{Leader, Observations};
 use crate::error::Result;
@@ -52,14 +54,16 @@ const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 #[must_use = "a viewer does nothing until it is asked"]
 pub struct Viewer {
-    requests: Requests,
+    /// It also has the client.
+    streams: Arc<SharedStreams>,
     namespace: String,
 }
 
 impl Viewer {
     /// Returns a viewer that reads through `client`. Makes no request.
     pub fn new(client: Client) -> Self {
-        Self { requests: Requests::new(client.into(), CALL_TIMEOUT, None), namespace: String::new() }
+        let requests = Requests::new(client.into(), CALL_TIMEOUT, None);
+        Self { streams: SharedStreams::new(requests, SILENT_WATCH_THRESHOLD), namespace: String::new() }
     }
 
     /// Sets the prefix of all names, as [`SessionBuilder::namespace`](crate::SessionBuilder::namespace) does for a
@@ -80,7 +84,7 @@ impl Viewer {
     ///
     /// Cancel safe.
     pub async fn leader(&self, name: impl AsRef<str>) -> Result<Option<Leader>> {
-        Ok(queries::oldest(&self.requests, &self.name(name)?).await?.as_ref().map(Leader::of))
+        Ok(queries::oldest(&self.streams.requests, &self.name(name)?).await?.as_ref().map(Leader::of))
     }
 
     /// Returns a stream of the leaders of the election `name`, as [`Election::observe`](crate::Election::observe) does.
@@ -94,7 +98,7 @@ impl Viewer {
     ///
     /// Cancel safe. Dropping the stream ends the watch.
     pub async fn observe(&self, name: impl AsRef<str>) -> Result<Observations> {
-        Ok(Observations::without_session(self.requests.clone(), SILENT_WATCH_THRESHOLD, self.name(name)?.into()))
+        Ok(Observations::without_session(self.streams.clone(), self.name(name)?.into()))
     }
 
     /// Returns the candidates of the election `name`: first the leader, then the others in their order.
@@ -108,8 +112,8 @@ impl Viewer {
     /// Cancel safe.
     pub async fn candidates(&self, name: impl AsRef<str>) -> Result<Vec<Waiter>> {
         let name = self.name(name)?;
-        let kvs = queries::list(&self.requests, &name, Read::Values).await?;
-        match queries::candidates(&self.requests, &name, &kvs).await {
+        let kvs = queries::list(&self.streams.requests, &name, Read::Values).await?;
+        match queries::candidates(&self.streams.requests, &name, &kvs).await {
             Ok(candidates) => Ok(candidates.into_iter().map(|(candidate, _)| candidate).collect()),
             Err(error) if error.code() == Some(Code::PermissionDenied) => {
                 Ok(kvs.iter().map(|kv| Waiter::of(kv, &[])).collect())
@@ -128,7 +132,11 @@ impl Viewer {
     ///
     /// Cancel safe.
     pub async fn queue(&self, name: impl AsRef<str>) -> Result<Vec<Waiter>> {
-        Ok(queries::list(&self.requests, &self.name(name)?, Read::Values).await?.iter().map(Waiter::from).collect())
+        Ok(queries::list(&self.streams.requests, &self.name(name)?, Read::Values)
+            .await?
+            .iter()
+            .map(Waiter::from)
+            .collect())
     }
 
     /// Returns those who hold the lock `name`: several, if they are readers, or have permits of a semaphore.
@@ -154,7 +162,7 @@ impl Viewer {
     ///
     /// Cancel safe.
     pub async fn members(&self, name: impl AsRef<str>) -> Result<Vec<MemberInfo>> {
-        Ok(queries::list(&self.requests, &self.name(name)?, Read::Values)
+        Ok(queries::list(&self.streams.requests, &self.name(name)?, Read::Values)
             .await?
             .iter()
             .filter_map(MemberInfo::of)
@@ -174,7 +182,7 @@ impl Viewer {
     ///
     /// Cancel safe.
     pub async fn job(&self, name: impl AsRef<str>) -> Result<Option<JobStatus>> {
-        read_status(&self.requests, &self.name(name)?, wall_time()).await
+        read_status(&self.streams.requests, &self.name(name)?, wall_time()).await
     }
 
     fn name(&self, name: impl AsRef<str>) -> Result<Name> {

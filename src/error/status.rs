@@ -34,6 +34,7 @@ use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
 const DENIED: &str = "etcdserver: permission denied";
 const NO_USER: &str = "etcdserver: user name is empty";
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
@@ -57,7 +58,7 @@ const REFUSALS: &[(&str, Verdict)] = &[
 
 /// The whole texts of the refusals that are final, each with the code that etcd gives it.
 const FINAL_REFUSALS: &[(&str, Code)] = &[
-    ("etcdserver: authentication failed, invalid user ID or password", Code::InvalidArgument),
+    (WRONG_PASSWORD, Code::InvalidArgument),
     ("etcdserver: authentication is not enabled", Code::FailedPrecondition),
     ("etcdserver: corrupt cluster", Code::DataLoss),
     ("etcdserver: duplicate key given in txn request", Code::InvalidArgument),
@@ -245,6 +246,11 @@ impl StdError for Unsent {
 /// Whether etcd's text, in a status or in the reason of a cancelled watch, asks for a new token.
 pub(crate) fn is_stale_token(message: &str) -> bool {
     REFUSALS.iter().any(|(text, verdict)| *verdict == Reauthenticate && message.contains(text))
+}
+
+/// Whether the text of an error says that etcd-client has logged in by itself, with a wrong password.
+pub(crate) fn is_wrong_password(text: &str) -> bool {
+    text.contains(WRONG_PASSWORD)
 }
 
 /// Whether the reason of a cancelled watch, which has no status code, is a missing permission.

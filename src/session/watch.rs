@@ -6,7 +6,6 @@
 //! 3. Watchers of the same key share one watch. The watch stays open for a while after the last of them, so a session
 //!    that takes the same lock again and again finds it open. No watcher is called while the state is locked.
 
-mod ids;
 pub(crate) mod list;
 pub(super) mod stream;
 #[cfg(test)]

@@ -11,4 +11,5 @@ mod partitions;
 mod priority;
 mod registration;
 mod replicas;
+mod shared_streams;
 mod transfer;

@@ -210,7 +210,8 @@ async fn whatever_follows_etcd_tells_of_a_refused_login() -> TestResult {
     let options = secured::options().with_user("user", "user");
     let session = SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).patience(LONG).open().await?;
     let give = async |password: &str| session.client().update_user(Some(("user".into(), password.into()))).await;
-    let mut leaders = session.election("ours/e").observe().await?;
+    // An observer ends after one TTL, which for a viewer is 10 s.
+    let mut leaders = Viewer::new(session.client()).observe("ours/e").await?;
     let mut role = session.election("ours/e").role();
     let mut members = session.group("ours/g").observe().await?;
     soon("nobody leads", leaders.next()).await.unwrap()?;

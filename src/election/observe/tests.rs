@@ -1,6 +1,8 @@
 //! Steps of an observer, one at a time.
 
-use super::*;
+use super::step::{Event, Observation, ObserverState, What, step};
+use crate::election::leader::Leader;
+use crate::name::Key;
 use crate::token::FencingToken;
 
 fn candidate(token: i64, value: &str) -> (Key, Leader) {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::requests::Requests;
 use crate::backoff::Delays;
+use crate::client::requests::Requests;
 use crate::error::{Result, is_denial, is_stale_token};
 
 /// How long a new token is certainly valid.
@@ -29,7 +29,7 @@ impl WatchToken {
     /// Prepares the next stream: backs off, and logs in if an expired token can explain `why` the last one broke.
     /// Returns an error if etcd refuses the login for good.
     pub(crate) async fn recover(&mut self, requests: &Requests, why: &str, delays: &mut Delays) -> Result<()> {
-        let needs_login = is_stale_token(why) || is_denial(why);
+        let needs_login = may_be_expired(why);
         // Other requests have found the token expired, too. After a pause, their login would be over, and this a second
         // one.
         if !needs_login || self.is_fresh() {
@@ -38,14 +38,25 @@ impl WatchToken {
         if !needs_login {
             return Ok(());
         }
-        let login = requests.log_in().await;
-        // If etcd refuses the login for good, no token is better than this one.
-        let is_best = matches!(login, Ok(true) | Err(_));
-        if is_best {
-            self.fresh_until = Some(Instant::now() + LEAST_TOKEN_LIFETIME);
-        } else {
+        let login = self.renew(requests).await;
+        if matches!(login, Ok(false)) {
             requests.outage.back_off(delays).await;
         }
         login.map(drop)
     }
+
+    /// Logs in for the next stream, and returns whether there is a new token. An error means that etcd refuses for good.
+    pub(super) async fn renew(&mut self, requests: &Requests) -> Result<bool> {
+        let login = requests.log_in().await;
+        // If etcd refuses the login for good, no token is better than this one.
+        if matches!(login, Ok(true) | Err(_)) {
+            self.fresh_until = Some(Instant::now() + LEAST_TOKEN_LIFETIME);
+        }
+        login
+    }
+}
+
+/// Returns whether an expired token can explain `why` a watch has ended.
+pub(crate) fn may_be_expired(why: &str) -> bool {
+    is_stale_token(why) || is_denial(why)
 }

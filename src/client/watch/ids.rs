@@ -1,4 +1,4 @@
-//! The ids of the watches on one stream: the session's own, and those that the server gives.
+//! The ids of the watches on one stream: the crate's own, and those that the server gives.
 //!
 //! etcd takes the id that a client proposes. Its `grpc-proxy` counts from 0 instead, and may answer later requests
 //! first. So the reply to the first request decides how many may be on their way.

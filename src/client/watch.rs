@@ -1,0 +1,15 @@
+//! Many watches on few streams.
+//!
+//! | file | what it answers |
+//! |---|---|
+//! | [`multiplex`] | Which watch of a stream does a response belong to? How many requests may be unanswered? |
+//! | [`ids`] | What if a proxy gives the watches other ids? |
+//! | [`token`] | Has etcd refused a watch for good, or has only the token expired? |
+//! | [`shared`] | Which stream does the watch of an observer take? |
+//! | [`relay`] | How do the responses of that stream reach the observers? |
+
+mod ids;
+pub(crate) mod multiplex;
+pub(crate) mod relay;
+pub(crate) mod shared;
+pub(crate) mod token;
