@@ -116,6 +116,8 @@ async fn ready(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
     }
 }
 
+/// Needs no state of the work. A handler that does must answer 503 until that state has the token of `term`, because a
+/// term begins before its work has loaded anything. The guide's page on elections has such a handler.
 async fn leader(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
     if let Some(term) = replica.election.term().filter(|term| term.is_valid()) {
         let token = term.token().to_string();

@@ -14,5 +14,7 @@ pub enum Role {
     /// After a crash and a restart, the leader can be this replica's old key. Do not forward to your own address.
     Following(Option<Leader>),
     /// It leads, with this fencing token.
+    ///
+    /// The work of this term may not have loaded its state yet: see [`Election::role`](crate::Election::role).
     Leading(FencingToken),
 }

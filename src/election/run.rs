@@ -33,6 +33,10 @@ impl Election {
     /// and `None` otherwise.
     ///
     /// Use it to answer "am I the leader?". [`role`](Self::role) also tells you about changes.
+    ///
+    /// **This returns a term before its work has loaded anything.** A handler that serves at once uses the state of an
+    /// earlier term, and its fenced writes pass. Keep the term's token with the loaded state, and answer 503 until it
+    /// equals the token of this term. The guide has [such a handler](crate::guide::elections#who-leads).
     #[must_use]
     pub fn term(&self) -> Option<Arc<Leadership>> {
         self.shared.term.borrow().upgrade().filter(|term| term.is_valid())

@@ -10,8 +10,8 @@ use crate::common::soon;
 use anyhow::Result;
 use block_macro::block;
 use tenure::testing::{Etcd, FakeEtcd};
-use tenure::{Error, Leadership, Loss, Session};
-use tokio::sync::Notify;
+use tenure::{Error, FencingToken, Leadership, Loss, Session};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -402,17 +402,60 @@ async fn the_role_changes_while_a_request_is_handled() -> Result<()> {
     let seen = election.role();
     let is_leading = move || matches!(*seen.borrow(), tenure::Role::Leading(_));
     until(&is_leading).await;
+    let token = election.term().expect("it leads").token();
+    let (_publish, loaded) = watch::channel(Some((token, Arc::new(()))));
     let request = tokio::spawn(async move {
-        let handle = |_| {
+        let handle = |_, _| {
             shutdown.cancel();
             until(|| !is_leading())
         };
         let forward_to = |_: &[u8]| async {};
         let own_address = "here";
-        block!(elections, 4);
+        block!(elections, 5);
         assert!(!is_leading(), "the request was not handled");
     });
     Ok(request.await?)
+}
+
+/// A term is published before its work has loaded anything. The first term then has no state. The second has that of
+/// the first, and its fenced writes would pass.
+#[tokio::test(start_paused = true)]
+async fn a_leader_serves_only_the_state_that_its_term_has_loaded() -> Result<()> {
+    static MAY_LOAD: Notify = Notify::const_new();
+    /// The state tells which term has loaded it.
+    async fn load_state(term: &Leadership) -> Result<FencingToken> {
+        MAY_LOAD.notified().await;
+        Ok(term.token())
+    }
+    let election = FakeEtcd::new().session(TTL).await?.election("scheduler");
+    let shutdown = CancellationToken::new();
+    let own_address = "here";
+    block!(elections, 4);
+
+    let request = async || {
+        let mut served = None;
+        let mut handle = |token: FencingToken, state: Arc<FencingToken>| {
+            served = Some((token, *state));
+            async {}
+        };
+        let forward_to = |_: &[u8]| async {};
+        block!(elections, 5);
+        served
+    };
+    let seen = election.role();
+    for which in ["first", "second"] {
+        until(|| election.term().is_some()).await;
+        let token = election.term().expect("it leads").token();
+        until(|| *seen.borrow() == tenure::Role::Leading(token)).await;
+        assert_eq!(request().await, None, "the {which} term serves before it has loaded its state");
+
+        MAY_LOAD.notify_one();
+        until(|| matches!(*loaded.borrow(), Some((loaded_by, _)) if loaded_by == token)).await;
+        assert_eq!(request().await, Some((token, token)), "the {which} term does not serve its own state");
+        assert!(election.step_down().await?);
+    }
+    shutdown.cancel();
+    Ok(running.await??)
 }
 
 /// The key of a leader that has crashed leads until its lease expires. The restarted replica has a new session, and
@@ -429,9 +472,10 @@ async fn a_request_is_forwarded_only_to_another_address() -> Result<()> {
         until(|| matches!(*seen.borrow(), Role::Following(Some(_)))).await;
 
         let mut forwarded = None;
-        let handle = async |_| panic!("a follower has handled the request");
+        let (_publish, loaded) = watch::channel(None::<(FencingToken, Arc<()>)>);
+        let handle = async |_, _| panic!("a follower has handled the request");
         let mut forward_to = async |address: &[u8]| forwarded = Some(address.to_vec());
-        block!(elections, 4);
+        block!(elections, 5);
         assert_eq!(forwarded.as_deref(), expected, "the leader is {leading}");
     }
     Ok(())
