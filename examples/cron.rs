@@ -13,13 +13,17 @@ use std::time::Duration;
 
 use tenure::{ScheduledSlot, SessionBuilder};
 use tokio_util::sync::CancellationToken;
+use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 const PERIOD: Duration = Duration::from_millis(500);
 const REPORTS: usize = 4;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt::init();
+    // Unlike `fmt::init()`, this subscriber does not panic on a full disk.
+    let filter: Targets = std::env::var("RUST_LOG").unwrap_or("info".into()).parse()?;
+    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
+
     let etcd = common::etcd().await?;
     let shutdown = &CancellationToken::new();
     let has_failed = &Cell::new(false);

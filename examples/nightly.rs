@@ -11,10 +11,14 @@ use std::time::Duration;
 use tenure::ScheduledSlot;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt::init(); // prints the errors of `report`
+    // Prints the errors of `report`. Unlike `fmt::init()`, this subscriber does not panic on a full disk.
+    let filter: Targets = std::env::var("RUST_LOG").unwrap_or("info".into()).parse()?;
+    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
+
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = tenure::Session::connect(endpoints).await?;
     let day = Duration::from_secs(24 * 60 * 60);

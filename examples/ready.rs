@@ -13,10 +13,14 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    tracing_subscriber::fmt::init();
+    // Unlike `fmt::init()`, this subscriber does not panic on a full disk.
+    let filter: Targets = std::env::var("RUST_LOG").unwrap_or("info".into()).parse()?;
+    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
+
     let listener = TcpListener::bind(std::env::args().nth(1).unwrap_or("127.0.0.1:8080".into())).await?;
     let address = listener.local_addr()?.to_string();
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());

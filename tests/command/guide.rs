@@ -46,13 +46,14 @@ async fn reindex() -> Result<()> {
     Ok(())
 }
 
-#[expect(dead_code, reason = "they name hosts and directories of the reader, or take a signal")]
+#[expect(dead_code, reason = "they name hosts and directories of the reader, or change the whole process")]
 async fn these_are_only_compiled(endpoints: &str, shutdown: CancellationToken) -> Result<()> {
     block!(connecting, 1);
     block!(connecting, 2);
     block!(connecting, 3);
     block!(leases, 1);
     block!(elections, 2);
+    block!(observability, 1);
     Ok(())
 }
 

@@ -75,7 +75,7 @@ async fn the_exporter_of_the_page_gets_the_metrics() -> Result<()> {
     let etcd = Etcd::start().await?;
     let endpoints = etcd.endpoints();
     let address = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
-    block!(observability, 1);
+    block!(observability, 2);
     let scrape = async || {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
