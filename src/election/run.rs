@@ -182,6 +182,9 @@ impl Election {
     ///
     /// Returns `true` once etcd has confirmed, and `false` if this replica does not lead.
     ///
+    /// **Do not await this inside the work**, or in a task that the work awaits. `step_down` waits for the work to end,
+    /// so the next leader would wait for the whole grace period. Inside the work, return instead.
+    ///
     /// # Examples
     ///
     /// ```
