@@ -107,6 +107,9 @@ impl Mutex {
     /// answer. So with a limit of zero you still get a free lock. `cargo run --example try_lock_for` compares the three
     /// ways to lock.
     ///
+    /// This call always joins the queue. Many callers with very short limits wait behind each other's keys, and may all
+    /// get `None`. To poll, use [`try_lock`](Self::try_lock).
+    ///
     /// # Errors
     ///
     /// Those of [`try_lock`](Self::try_lock). An outage of etcd while you wait is no error.
