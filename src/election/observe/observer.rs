@@ -357,3 +357,5 @@ fn changes(name: &Name, response: &WatchResponse) -> Vec<Event> {
     }
     revisions.into_iter().map(|(revision, changes)| Event { revision, what: What::Changed(changes) }).collect()
 }
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,6 @@
 //! Steps of an observer, one at a time.
 
-use super::step::{Event, Observation, ObserverState, What, step};
-use crate::election::leader::Leader;
-use crate::name::Key;
+use super::*;
 use crate::token::FencingToken;
 
 fn candidate(token: i64, value: &str) -> (Key, Leader) {
@@ -105,7 +103,10 @@ fn a_watch_goes_on_with_the_last_revision_that_was_seen() {
 fn only_what_waiting_cannot_mend_ends_an_observer() {
     let denied = "etcdserver: permission denied";
     assert!(matches!(Break::cancelled(denied, 0), Break::Denied(_)));
-    assert!(matches!(Break::cancelled("etcdserver: mvcc: required revision has been compacted", 7), Break::Compacted));
+    assert!(matches!(
+        Break::cancelled("etcdserver: mvcc: required revision has been compacted", 7),
+        Break::Compacted(_)
+    ));
     assert!(matches!(Break::cancelled("etcdserver: no leader", 0), Break::Broken(_)));
     assert!(matches!(Break::from(CallError::Etcd(etcd_client::Error::InvalidArgs("no".into()))), Break::Failed(_)));
     assert!(matches!(Break::from(CallError::Etcd(etcd_client::Error::WatchError("gone".into()))), Break::Broken(_)));
