@@ -1,11 +1,16 @@
 //! Spans and metrics.
+//!
+//! A subscriber or a recorder may panic, as on a full disk. If the thread is unwinding already, that aborts the process.
+//! So whatever a `Drop` tells them goes through [`outside_panic`].
 #![cfg_attr(
     not(any(feature = "metrics", feature = "metrics-0-25")),
     allow(unused_variables, dead_code, reason = "what is measured goes nowhere")
 )]
 
 use std::collections::BTreeSet;
+use std::mem::{ManuallyDrop, replace};
 use std::sync::Mutex;
+use std::thread;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -44,16 +49,39 @@ macro_rules! record {
 #[derive(Clone, Debug)]
 pub(crate) struct Waiting {
     kind: Kind,
-    span: Span,
+    span: OpenSpan,
     since: Instant,
 }
 
 /// The span and the start of a hold, from the grant to its end.
 #[derive(Debug)]
 pub(crate) struct Holding {
-    span: Mutex<Option<Span>>,
+    span: Mutex<Option<OpenSpan>>,
     kind: Kind,
     since: Instant,
+}
+
+/// Dropping a span tells the subscriber.
+#[derive(Clone, Debug)]
+struct OpenSpan(Span);
+
+impl Drop for OpenSpan {
+    fn drop(&mut self) {
+        let span = replace(&mut self.0, Span::none());
+        if !span.is_none() {
+            outside_panic(|| drop(span));
+        }
+    }
+}
+
+/// Calls `tell`: at once, or on another thread if this one is panicking. A task could be dropped by the same panic.
+pub(crate) fn outside_panic(tell: impl FnOnce() + Send + 'static) {
+    if !thread::panicking() {
+        return tell();
+    }
+    // If no thread can be had, nothing of it may be dropped here.
+    let tell = ManuallyDrop::new(tell);
+    let _ = thread::Builder::new().spawn(move || ManuallyDrop::into_inner(tell)());
 }
 
 /// Returns a lease for the field `lease_hex`. It is padded as by `etcdctl`, so a search for the form of `tenure show`
@@ -102,18 +130,18 @@ impl Waiting {
             record!(metrics::gauge!("tenure_leading", "name" => name.to_owned()).increment(0));
         }
         let span = tracing::info_span!("wait", kind = kind.label(), name, identity, key = Empty, token = Empty);
-        Self { kind, span, since: Instant::now() }
+        Self { kind, span: OpenSpan(span), since: Instant::now() }
     }
 
     /// Records the key of the place.
     pub(crate) fn under(&self, key: &[u8]) {
-        self.span.record("key", &*String::from_utf8_lossy(key));
+        self.span.0.record("key", &*String::from_utf8_lossy(key));
     }
 
     /// Reports that the place was lost and queues again.
     pub(crate) fn again(&self, name: &str, lost: i64, lease: i64) {
         let message = "a place in the queue was lost, and is taken again at the back";
-        tracing::warn!(parent: &self.span, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{message}");
+        tracing::warn!(parent: &self.span.0, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{message}");
         record!(metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1));
     }
 
@@ -121,7 +149,7 @@ impl Waiting {
     pub(crate) fn for_ever(&self, name: &str, key: &[u8]) {
         let key = String::from_utf8_lossy(key);
         let key = key.escape_debug();
-        tracing::warn!(parent: &self.span, name, "waits for {key}, which has no lease and will not expire");
+        tracing::warn!(parent: &self.span.0, name, "waits for {key}, which has no lease and will not expire");
     }
 
     /// Records how many keys were ahead when the place entered the queue.
@@ -135,13 +163,13 @@ impl Waiting {
     }
 
     pub(crate) fn granted(&self, name: &str, identity: &str, key: &str, token: FencingToken) -> Holding {
-        let Self { kind, ref span, since } = *self;
+        let Self { kind, span: OpenSpan(ref span), since } = *self;
         span.record("token", token.0);
         record!(metrics::histogram!("tenure_wait_seconds", "kind" => kind.label()).record(since.elapsed()));
         let kind_label = kind.label();
         let held = tracing::info_span!("hold", kind = kind_label, name, identity, key, token = token.0);
         held.follows_from(span);
-        Holding { span: Mutex::new(Some(held)), kind, since: Instant::now() }
+        Holding { span: Mutex::new(Some(OpenSpan(held))), kind, since: Instant::now() }
     }
 }
 
@@ -149,12 +177,18 @@ impl Holding {
     /// Ends the span of the hold. `loss` is `None` for a release.
     pub(crate) fn ended(&self, loss: Option<Loss>) {
         drop(lock(&self.span).take());
-        record!({
-            metrics::histogram!("tenure_hold_seconds", "kind" => self.kind.label()).record(self.since.elapsed());
-            if let Some(loss) = loss {
-                metrics::counter!("tenure_losses_total", "kind" => self.kind.label(), "reason" => reason(loss))
-                    .increment(1);
-            }
+        if !HAS_METRICS {
+            return;
+        }
+        let kind = self.kind.label();
+        let held = self.since.elapsed();
+        outside_panic(move || {
+            record!({
+                metrics::histogram!("tenure_hold_seconds", "kind" => kind).record(held);
+                if let Some(loss) = loss {
+                    metrics::counter!("tenure_losses_total", "kind" => kind, "reason" => reason(loss)).increment(1);
+                }
+            });
         });
     }
 }
@@ -209,9 +243,15 @@ impl Counted {
 impl Drop for Counted {
     fn drop(&mut self) {
         #[cfg(feature = "metrics")]
-        self.gauge.decrement(1);
+        let gauge = self.gauge.clone();
         #[cfg(feature = "metrics-0-25")]
-        self.gauge_0_25.decrement(1);
+        let gauge_0_25 = self.gauge_0_25.clone();
+        outside_panic(move || {
+            #[cfg(feature = "metrics")]
+            gauge.decrement(1);
+            #[cfg(feature = "metrics-0-25")]
+            gauge_0_25.decrement(1);
+        });
     }
 }
 

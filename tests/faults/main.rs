@@ -12,6 +12,7 @@ mod loss;
 mod order;
 mod outage;
 mod overload;
+mod panics;
 mod recovery;
 mod releases;
 mod restored_groups;
