@@ -35,6 +35,7 @@ pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
 const DENIED: &str = "etcdserver: permission denied";
 const NO_USER: &str = "etcdserver: user name is empty";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
+const NEEDLESS_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 pub(super) const TOO_LARGE: &str = "etcdserver: request is too large";
 pub(super) const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 
@@ -59,6 +60,9 @@ const REFUSALS: &[(&str, Verdict)] = &[
 /// The whole texts of the refusals that are final, each with the code that etcd gives it.
 const FINAL_REFUSALS: &[(&str, Code)] = &[
     (WRONG_PASSWORD, Code::InvalidArgument),
+    // etcd gives these two no code, so they have that of their relatives.
+    (NEEDLESS_PASSWORD, Code::InvalidArgument),
+    ("auth: token signing attempted with verify-only key", Code::FailedPrecondition),
     ("etcdserver: authentication is not enabled", Code::FailedPrecondition),
     ("etcdserver: corrupt cluster", Code::DataLoss),
     ("etcdserver: duplicate key given in txn request", Code::InvalidArgument),
@@ -250,7 +254,7 @@ pub(crate) fn is_stale_token(message: &str) -> bool {
 
 /// Whether the text of an error says that etcd-client has logged in by itself, with a wrong password.
 pub(crate) fn is_wrong_password(text: &str) -> bool {
-    text.contains(WRONG_PASSWORD)
+    text.contains(WRONG_PASSWORD) || text.contains(NEEDLESS_PASSWORD)
 }
 
 /// Whether the reason of a cancelled watch, which has no status code, is a missing permission.
@@ -295,6 +299,8 @@ mod tests {
         (Code::InvalidArgument, "etcdserver: revision of auth store is old", Reauthenticate, true),
         (Code::NotFound, "etcdserver: requested lease not found", NoLease, true),
         (Code::PermissionDenied, "etcdserver: permission denied", Never, true),
+        (Code::Unknown, "auth: authentication failed, password was given for no password user", Never, true),
+        (Code::Unknown, "auth: token signing attempted with verify-only key", Never, true),
         // Through `grpc-proxy`.
         (Code::Unknown, "auth: revision in header is old", Reauthenticate, true),
         (Code::Unknown, "etcdserver: requested lease not found", NoLease, true),

@@ -11,6 +11,7 @@ use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
 use crate::common::{self, LONG, TestResult, World, equals, on_etcd, secured, soon, until};
 use futures_util::future::try_join_all;
+use tenure::etcd_client::UserAddOptions;
 use tenure::testing::Etcd;
 use tenure::{Error, Loss, Observation, Role, Session, SessionBuilder, Viewer};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -297,5 +298,18 @@ async fn watches_log_in_or_tell_if_etcd_comes_back_with_authentication() -> Test
     assert!(matches!(soon("a leader", with_user.next()).await.unwrap()?, Observation::Leader(_)));
     assert!(!soon("the refusal", without.next()).await.unwrap().unwrap_err().is_transient());
     until("the session warns", async || log.written().contains(REFUSED)).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_password_for_a_user_who_has_none_is_refused_for_good() -> TestResult {
+    let world = World::start().await?;
+    let root = root_session(&world, secured::options()).await?;
+    root.client().user_add("certified", "", Some(UserAddOptions::new().with_no_pwd())).await?;
+
+    let options = secured::options().with_user("certified", "password");
+    let opening = SessionBuilder::connect_with(world.etcd.endpoints(), options).patience(LONG).open();
+    let refused = soon("the refusal", opening).await.unwrap_err();
+    assert!(matches!(refused, Error::Etcd { code: 3, .. }) && !refused.is_transient(), "{refused:?}");
     Ok(())
 }
