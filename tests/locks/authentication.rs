@@ -4,12 +4,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use crate::common::log::Log;
-use crate::common::{Detour, LONG, TestResult, World, disable_auth, enable_auth, on, on_etcd, soon, until};
+use crate::common::{
+    ByHand, Detour, LONG, Progress, TestResult, World, disable_auth, enable_auth, on, on_etcd, soon, until,
+};
+use futures_util::future::try_join_all;
 use tenure::etcd_client::{
     self, Client, ConnectOptions, GetOptions, Permission, PermissionType, RoleRevokePermissionOptions, Txn, TxnOp,
 };
 use tenure::testing::Etcd;
-use tenure::{Error, Guard, Loss, Role, Session};
+use tenure::{Error, Guard, Loss, Role, Session, SessionBuilder};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
@@ -24,7 +27,7 @@ async fn client_as(world: &World, user: &str, password: &str) -> Result<Client, 
 
 pub(super) async fn session_as(world: &World, user: &str) -> TestResult<Session> {
     let options = tenure::connect_options().with_user(user, user);
-    Ok(tenure::SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).open().await?)
+    Ok(SessionBuilder::connect_with(world.etcd.endpoints(), options).ttl(LONG).open().await?)
 }
 
 /// A session of `user` over a link that can be cut.
@@ -535,4 +538,35 @@ async fn watches_given_up_before_they_are_refused_leave_room_for_others() -> Tes
         disable_auth(world).await
     })
     .await
+}
+
+/// Some writes stand behind `auth enable` in etcd's log, and have no user there. Before 3.4.28, the sessions send no
+/// token at all until then.
+#[tokio::test]
+async fn busy_sessions_go_on_when_authentication_is_switched_on() -> TestResult {
+    let world = World::on(Etcd::start_with(&["--bcrypt-cost", "4"]).await?).await?;
+    let options = tenure::connect_options().with_user("root", "root");
+    let builder = || SessionBuilder::connect_with(world.etcd.endpoints(), options.clone()).ttl(LONG).patience(LONG);
+    let sessions = try_join_all((0..32).map(|_| builder().open())).await?;
+    let without_password = world.session().await?;
+
+    let mut admin = world.client();
+    admin.user_add("root", "root", None).await?;
+    admin.role_add("root").await?;
+    admin.user_grant_role("root", "root").await?;
+    let mutexes: Vec<_> = sessions.iter().enumerate().map(|(n, session)| session.mutex(format!("{n}"))).collect();
+
+    // etcd finds all requests at once.
+    world.etcd.pause(0)?;
+    let locks = try_join_all(mutexes.iter().map(|mutex| mutex.with(async |_| ())));
+    let mut all = ByHand::new(async { tokio::join!(admin.auth_enable(), locks) });
+    assert!(matches!(all.poll_until_quiet().await, Progress::Quiet));
+    world.etcd.resume(0)?;
+    let (enabled, locked) = all.end().await;
+    enabled?;
+    locked?;
+
+    let refused = soon("the refusal", without_password.mutex("name").lock()).await.unwrap_err();
+    assert!(refused.to_string().contains("user name is empty"), "{refused}");
+    Ok(())
 }

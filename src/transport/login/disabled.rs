@@ -4,6 +4,7 @@
 //!    refuses that.
 //! 2. Before 3.4.28 and 3.5.10, etcd refuses every token while authentication is off. An empty one is then taken away
 //!    from the requests.
+//! 3. If authentication is switched on before such a request is applied, it has no user. The client then logs in, too.
 
 use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,7 +15,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body_util::{BodyExt, Full};
 use tonic::{Status, body::Body};
 
-use crate::error::is_denied;
+use crate::error::{is_denied, lacks_user};
 
 /// The header in which clients send their token.
 pub(crate) const TOKEN: &str = "token";
@@ -65,8 +66,9 @@ impl Login {
                 self.takes_none.store(true, Relaxed);
                 None
             }
+            Credentials::Empty if lacks_user(status.message()) => Some(stale_token()),
             // Authentication is on now. With mutual TLS, etcd has taken the certificate for the user.
-            Credentials::Removed if status.message().contains("user name is empty") || is_denied(status) => {
+            Credentials::Removed if lacks_user(status.message()) || is_denied(status) => {
                 self.takes_none.store(false, Relaxed);
                 Some(stale_token())
             }
