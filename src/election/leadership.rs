@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 use tokio_util::sync::CancellationToken;
 
@@ -29,8 +29,36 @@ pub struct Leadership {
     pub(super) transferring: tokio::sync::Mutex<()>,
     /// A candidate with a higher priority was made the next in the queue.
     pub(super) is_outranked: AtomicBool,
+    /// Why [`end_for`](Self::end_for) has fired `ending`.
+    pub(super) end_reason: OnceLock<EndReason>,
     /// The session remembers for so long that the name is that of an election.
     _view: Arc<QueueView>,
+}
+
+/// Why a term has ended.
+#[derive(Clone, Copy)]
+pub(super) enum EndReason {
+    Returned,
+    Panic,
+    Shutdown,
+    StepDown,
+    Priority,
+    Jeopardy,
+    Transfer,
+}
+
+impl EndReason {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Returned => "returned",
+            Self::Panic => "panic",
+            Self::Shutdown => "shutdown",
+            Self::StepDown => "step_down",
+            Self::Priority => "priority",
+            Self::Jeopardy => "jeopardy",
+            Self::Transfer => "transfer",
+        }
+    }
 }
 
 impl Grant for Leadership {
@@ -69,7 +97,16 @@ impl Leadership {
             proclaimed,
             transferring: tokio::sync::Mutex::default(),
             is_outranked: AtomicBool::new(false),
+            end_reason: OnceLock::new(),
         }
+    }
+
+    /// Fires `ending`. If that has fired before, the term ends for another reason.
+    pub(super) fn end_for(&self, reason: EndReason) {
+        if !self.ending.is_cancelled() {
+            let _ = self.end_reason.set(reason);
+        }
+        self.ending.cancel();
     }
 
     /// Returns a token that is cancelled when the term is about to end. Give it to tasks that must not outlive the

@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::leadership::EndReason;
 use super::{Election, Leadership};
 use crate::backoff;
 use crate::engine::rule::Rule;
@@ -210,7 +211,7 @@ impl Election {
     /// If you drop the future after its first poll, the term still ends.
     pub async fn step_down(&self) -> Result<bool> {
         let Some(term) = self.term() else { return Ok(false) };
-        term.ending.cancel();
+        term.end_for(EndReason::StepDown);
         match term.lost().await {
             Loss::Released => term.confirmation().await.map(|()| true),
             loss => Err(loss.into()),
@@ -259,7 +260,7 @@ impl Election {
                     WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => !has_failed || is_long,
                 }
             };
-            let (outcome, resigned) = self.lead(&term, &mut work, may_choose).await;
+            let (outcome, resigned) = self.lead(&term, &shutdown, &mut work, may_choose).await;
             has_failed |= !term.is_outranked.load(Ordering::Relaxed);
             drop(term);
 
@@ -293,6 +294,7 @@ impl Election {
     async fn lead<F, Fut>(
         &self,
         term: &Arc<Leadership>,
+        shutdown: &CancellationToken,
         work: &mut F,
         may_choose: impl FnOnce(&WorkEnd<Fut::Output>) -> bool,
     ) -> (WorkEnd<Fut::Output>, Result<()>)
@@ -308,6 +310,15 @@ impl Election {
         };
         let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
         let outcome = runner.run(Box::pin(work)).await;
+        let reason = match outcome {
+            WorkEnd::Panicked(_) => EndReason::Panic,
+            _ if !term.is_valid() => EndReason::Transfer,
+            WorkEnd::Finished(_) => EndReason::Returned,
+            WorkEnd::Heeded(_) | WorkEnd::Dropped => {
+                let otherwise = if shutdown.is_cancelled() { EndReason::Shutdown } else { EndReason::Jeopardy };
+                term.end_reason.get().copied().unwrap_or(otherwise)
+            }
+        };
 
         let released = if may_choose(&outcome) {
             runner.release_after(self.prepare_resignation(term)).await
@@ -317,7 +328,7 @@ impl Election {
         match released {
             // The work may have handed the leadership over.
             Ok(()) | Err(Error::Lost(Loss::Released)) => {
-                tracing::info!(name = term.name(), token = %term.token(), "resigned");
+                tracing::info!(name = term.name(), token = %term.token(), reason = reason.label(), "resigned");
                 (outcome, Ok(()))
             }
             Err(error) => {
@@ -335,7 +346,7 @@ impl Election {
             tokio::select! {
                 biased;
                 () = term.ending.cancelled() => {}
-                () = preference.outranked(&queue, &term) => term.ending.cancel(),
+                () = preference.outranked(&queue, &term) => term.end_for(EndReason::Priority),
             }
         });
     }

@@ -11,5 +11,6 @@ mod partitions;
 mod priority;
 mod registration;
 mod replicas;
+mod resigned;
 mod shared_streams;
 mod transfer;
