@@ -1,6 +1,7 @@
 //! The errors of the crate, and the reasons why a hold ends.
 
 mod call;
+mod denied;
 mod explained;
 mod remark;
 mod status;
@@ -11,12 +12,13 @@ use std::fmt;
 use tonic::{Code, Status};
 
 pub(crate) use self::call::CallError;
+pub(crate) use self::denied::is_denied;
 pub(crate) use self::remark::with_remark;
 #[cfg(feature = "fake")]
 pub(crate) use self::status::was_not_sent;
 pub(crate) use self::status::{
-    Verdict, abandoned, is_compacted, is_denial, is_denied, is_granted_before, is_stale_token, is_wrong_password,
-    lacks_user, shows_wrong_setting, unsent, verdict,
+    Verdict, abandoned, is_compacted, is_denial, is_granted_before, is_stale_token, is_wrong_password, lacks_user,
+    shows_wrong_setting, unsent, verdict,
 };
 pub(crate) use self::text::{
     NO_FULL_ETCD, NO_MEMBER, NO_PORT, after_service, explain, explain_tls_options, said, system_words,

@@ -10,6 +10,8 @@ use std::{fmt, io, iter};
 
 use tonic::{Code, Status};
 
+use super::denied::DENIED;
+
 /// What a failed call means for the next one. Whoever forgets the request, or retries a write that does harm twice,
 /// also asks [`is_without_effect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +34,6 @@ use Verdict::{Again, Exhausted, Never, NoLease, Reauthenticate, Unknown};
 
 /// The members have not kept up with what they have accepted.
 pub(super) const OVERLOAD: &str = "etcdserver: too many requests";
-const DENIED: &str = "etcdserver: permission denied";
 const NO_USER: &str = "etcdserver: user name is empty";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 const NEEDLESS_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
@@ -266,11 +267,6 @@ pub(crate) fn is_denial(reason: &str) -> bool {
 /// if the client has a password, and otherwise gets the refusal.
 pub(crate) fn lacks_user(reason: &str) -> bool {
     reason.ends_with(NO_USER)
-}
-
-/// Whether etcd has refused a request because the user lacks a permission.
-pub(crate) fn is_denied(status: &Status) -> bool {
-    status.message() == DENIED
 }
 
 /// Whether a lease was not granted because it was granted before.

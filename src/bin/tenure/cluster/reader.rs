@@ -10,7 +10,7 @@ use tenure::etcd_client::{
     Client, Error, GetOptions, GetResponse, KeyValue, ResponseHeader, Txn, TxnOp, TxnOpResponse, WatchOptions,
     WatchStream,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::jobs::Jobs;
 use super::queues::{Entries, KeyPrefix, Place, Queue};
@@ -18,6 +18,7 @@ use super::sessions::Sessions;
 use super::snapshot::Snapshot;
 use crate::args::Common;
 use crate::connect;
+use crate::denied::is_denied;
 use crate::failure::{Failure, UNREACHABLE};
 use crate::numbered::numbered;
 use crate::options::Scope;
@@ -285,10 +286,6 @@ fn after(key: &[u8]) -> Vec<u8> {
 
 /// Adds the first key of a range to the error if a permission is missing. etcd names none.
 fn naming(key: &[u8]) -> impl Fn(Error) -> Error {
-    // `grpc-proxy` drops the code.
-    let is_denied = |status: &Status| {
-        status.code() == Code::PermissionDenied || status.message() == "etcdserver: permission denied"
-    };
     move |error| match error {
         Error::GRpcStatus(status) if is_denied(&status) => {
             let asked = if key == [0] { "all keys".to_owned() } else { format!("{:?}", String::from_utf8_lossy(key)) };

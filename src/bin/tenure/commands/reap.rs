@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::session::interruptible;
 use crate::args::{Common, Reap};
 use crate::connect;
+use crate::denied::is_denied;
 use crate::evidence::{self, DeadLease, Finding, MISMATCH, RECHECK_DELAYS};
 use crate::failure::{Exit, Failure, OTHER, UNREACHABLE, USAGE};
 use crate::output::Output;
@@ -113,7 +114,7 @@ impl Reaper<'_> {
     async fn probe(&mut self) -> Result<(), Failure> {
         let key = format!("{}~session/", self.common.namespace);
         let read = async |mut client: Client| match client.get(key.as_str(), None).await {
-            Err(Error::GRpcStatus(status)) if status.message() == "etcdserver: permission denied" => Ok(()),
+            Err(Error::GRpcStatus(status)) if is_denied(&status) => Ok(()),
             read => read.map(|_| ()),
         };
         self.ask(read).await
