@@ -13,8 +13,8 @@ const LATE: Duration = Duration::from_millis(800);
 
 /// Runs `work` while etcd hangs. Checks that it takes `least`, and little longer.
 async fn takes<T>(world: &World, least: Duration, work: impl Future<Output = T>) -> TestResult<T> {
-    world.etcd.pause(0)?;
     let begun = Instant::now();
+    world.etcd.pause(0)?;
     let outcome = timeout(least + LATE, work).await;
     let took = begun.elapsed();
     world.etcd.resume(0)?;
