@@ -21,10 +21,10 @@ use std::future::ready;
 use std::io::{self, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::panic::resume_unwind;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::process::ExitStatus;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::Duration;
@@ -37,7 +37,7 @@ use tenure::{Guard, Session, SessionBuilder, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -89,7 +89,7 @@ pub(crate) struct World {
 /// no task. Without a call of [`on`], which would be compiled once more for each test.
 pub(crate) async fn on_etcd(test: impl AsyncFnOnce(&World) -> TestResult) -> TestResult {
     let world = World::start().await?;
-    test(&world).await?;
+    within_limit(pin!(test(&world))).await?;
     world.check_that_nothing_is_left().await
 }
 
@@ -101,10 +101,23 @@ pub(crate) async fn on_both(test: impl AsyncFn(&World) -> TestResult + Sync) -> 
     on_paused_clock(&|etcd| {
         Box::pin(async {
             let world = World::new(tasks(), Backend::Fake(etcd)).await?;
-            test(&world).await?;
+            within_limit(pin!(test(&world))).await?;
             world.check_that_nothing_is_left().await
         })
     })
+}
+
+/// Fails a test that hangs. A thread keeps the time, because the clock of the test may be paused.
+async fn within_limit(test: Pin<&mut dyn Future<Output = TestResult>>) -> TestResult {
+    let limit = LIMIT * if short() { 4 } else { 15 };
+    let (_running, ended) = mpsc::channel::<()>();
+    let (expire, expired) = oneshot::channel();
+    thread::spawn(move || expire.send(ended.recv_timeout(limit)));
+    tokio::select! {
+        biased;
+        outcome = test => outcome,
+        _ = expired => Err(format!("the test has not ended within {limit:?}").into()),
+    }
 }
 
 /// The test is boxed, so that the thread and the runtime are compiled once.
@@ -127,7 +140,7 @@ pub(crate) async fn on(
 ) -> TestResult {
     let tasks = tasks();
     let world = World::new(tasks, Backend::Real(etcd.await?)).await?;
-    test(&world).await?;
+    within_limit(pin!(test(&world))).await?;
     world.check_that_nothing_is_left().await
 }
 
