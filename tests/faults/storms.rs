@@ -2,7 +2,7 @@
 //! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
 //! 1. Valid holds exclude each other, and come in the order of their tokens. No waiter fails, each limit is kept, and no
-//!    fenced write is applied twice. Work runs only under a valid hold, however it behaves.
+//!    fenced write is applied twice, or after the next hold has begun. A dropped request still arrives. Work runs only under a valid hold, however it behaves.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
 //! 4. Open sessions that do nothing have only their lease, their session key and its watch.
@@ -80,6 +80,7 @@ fn virtual_time(log: &mut Writer<'_>) -> fmt::Result {
 
 async fn run(seed: u64) {
     let etcd = FakeEtcd::new();
+    etcd.keep_dropped_requests();
     let mut rng = Rng::with_seed(seed);
     let client = etcd.client().await.unwrap();
     let tasks = || Handle::current().metrics().num_alive_tasks();
@@ -106,7 +107,7 @@ async fn run(seed: u64) {
     ledger.storm.cancel();
     let mut workers = JoinSet::new();
     for session in sessions.iter().cycle().take(rng.usize(2..12)) {
-        workers.spawn(work(jobs.clone(), session.clone(), ledger.clone(), rng.fork()));
+        workers.spawn(work(jobs.clone(), etcd.clone(), session.clone(), ledger.clone(), rng.fork()));
     }
     // Queues form before the first fault.
     sleep(Duration::from_secs(rng.u64(..6))).await;
@@ -127,9 +128,13 @@ async fn run(seed: u64) {
 
     let is_session_key =
         |key: &String| sessions.iter().any(|session| *key == format!("~session/{:x}", session.lease_id()));
-    let strays =
-        async || Some(keys(&client).await?.into_iter().filter(|key| !is_session_key(key) && key != WRITTEN).collect());
+    let strays = async || {
+        Some(keys(&client).await?.into_iter().filter(|key| !is_session_key(key) && !key.starts_with(WRITTEN)).collect())
+    };
     becomes(("keys", ledger.weather, &jobs, service), Some(vec![]), strays).await;
+    for record in records(&client).await.unwrap() {
+        ledger.check_write(record.key_str().unwrap(), record.mod_revision());
+    }
     becomes("watches", SESSIONS, async || etcd.watches()).await;
     for session in sessions {
         session.close().await.unwrap();

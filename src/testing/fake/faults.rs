@@ -21,6 +21,8 @@ pub(super) struct Network {
     /// Whose messages get lost.
     pub(super) cut: BTreeSet<LineId>,
     pub(super) lines: LineId,
+    /// A request goes on if its future is dropped.
+    pub(super) keeps_dropped: bool,
 }
 
 /// What befalls the next call.

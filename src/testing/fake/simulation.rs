@@ -1,4 +1,4 @@
-//! What the simulation in `tests/simulation` needs of the crate. This is no part of the interface.
+//! What the simulation in `tests/simulation` and the storms need of the crate. This is no part of the interface.
 
 use std::time::Duration;
 
@@ -24,6 +24,12 @@ impl FakeEtcd {
         self.server.start_clock();
         let line = FakeLine { id: 0, server: self.server.clone() };
         async move { service::serve(&line, request).await }.boxed()
+    }
+
+    /// Lets requests arrive also if their futures are dropped, as on a real network.
+    #[doc(hidden)]
+    pub fn keep_dropped_requests(&self) {
+        self.server.change_network(|network| network.keeps_dropped = true);
     }
 
     /// Gives every lease its full TTL again, as a new leader does.

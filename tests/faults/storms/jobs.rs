@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp};
+use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Leadership, Session};
 use tokio::time::{sleep, timeout};
 
@@ -32,12 +33,12 @@ pub(super) fn draw(rng: &mut Rng) -> Vec<Job> {
     [vec![queue; 2], rng.choose_multiple([Lock, Permits, Campaign, Number, Register, Join, Once], 2)].concat()
 }
 
-/// The key of all fenced writes.
+/// The key of all fenced writes. Each also has a key of its own below it.
 pub(super) const WRITTEN: &str = "written";
 
 /// Does random jobs until the storm is over.
-pub(super) async fn work(jobs: Vec<Job>, session: Session, ledger: Arc<Ledger>, rng: Rng) {
-    let mut worker = Worker { session, ledger, rng };
+pub(super) async fn work(jobs: Vec<Job>, etcd: FakeEtcd, session: Session, ledger: Arc<Ledger>, rng: Rng) {
+    let mut worker = Worker { etcd, session, ledger, rng };
     while !worker.ledger.calm.is_cancelled() {
         let job = *worker.rng.choice(&jobs).unwrap();
         let limit = a_while(&mut worker.rng);
@@ -51,6 +52,7 @@ pub(super) async fn work(jobs: Vec<Job>, session: Session, ledger: Arc<Ledger>, 
 }
 
 struct Worker {
+    etcd: FakeEtcd,
     session: Session,
     ledger: Arc<Ledger>,
     rng: Rng,
@@ -132,9 +134,14 @@ impl Worker {
         let hold = Arc::new(hold);
         let time = a_while(&mut self.rng) / 2;
         self.ledger.enter(hold.clone(), share);
-        self.ledger.excuse(match self.rng.u8(..4) {
+        self.ledger.note_grant(&hold, share, self.etcd.revision());
+        let key = format!("{WRITTEN}/{}", self.rng.u64(..));
+        self.ledger.note_write(&key, &hold, share);
+        self.ledger.excuse(match self.rng.u8(..5) {
             0 => hold.verify().await,
-            1 => write_once(&hold, self.rng.u64(..)).await,
+            1 => write_once(&hold, &key).await,
+            // The hold ends while the write is on its way.
+            4 => timeout(Duration::ZERO, write_once(&hold, &key)).await.ok()?,
             2 => hold.run(timeout(time, hold.revocation_requested())).await.map(drop).map_err(Error::from),
             _ => hold.run(sleep(time)).await.map_err(Error::from),
         })?;
@@ -151,9 +158,9 @@ impl Worker {
 }
 
 /// Writes a value that no other write has. A transaction that finds its own value is being applied for the second time.
-async fn write_once(guard: &Guard, unique: u64) -> tenure::Result<()> {
-    let is_there = Compare::value(WRITTEN, CompareOp::Equal, unique.to_string());
-    let write = Txn::new().when([is_there]).or_else([TxnOp::put(WRITTEN, unique.to_string(), None)]);
+async fn write_once(guard: &Guard, unique: &str) -> tenure::Result<()> {
+    let is_there = Compare::value(WRITTEN, CompareOp::Equal, unique);
+    let write = Txn::new().when([is_there]).or_else([TxnOp::put(WRITTEN, unique, None), TxnOp::put(unique, "", None)]);
     assert!(!guard.txn(write).await?.succeeded(), "a fenced write was applied twice");
     Ok(())
 }

@@ -42,10 +42,27 @@ pub(super) struct Ledger {
     holds: Mutex<Vec<(Weak<Hold>, u32)>>,
     /// The largest token so far, for each name and share.
     tokens: Mutex<HashMap<(String, u32), FencingToken>>,
+    /// Each hold, and the revision at which it began.
+    grants: Mutex<Vec<(Share, i64)>>,
+    /// The hold under which each key may be written.
+    writers: Mutex<HashMap<String, Share>>,
     /// The name and the key of each hold under which the work of a service runs.
     pub(super) working: Mutex<Vec<(String, String)>>,
     /// When the last slot of the schedule was due, and when its work has ended.
     pub(super) last_slot: Mutex<Option<(SystemTime, Instant)>>,
+}
+
+/// What a hold has of its lock.
+struct Share {
+    name: String,
+    token: FencingToken,
+    size: u32,
+}
+
+impl Share {
+    fn of(guard: &Guard, size: u32) -> Self {
+        Self { name: guard.name().to_owned(), token: guard.token(), size }
+    }
 }
 
 /// Work that is in the ledger until this is dropped.
@@ -100,6 +117,26 @@ impl Ledger {
         }
         let largest = tokens.entry((guard.name().to_owned(), share)).or_insert(guard.token());
         *largest = guard.token().max(*largest);
+    }
+
+    pub(super) fn note_grant(&self, guard: &Guard, share: u32, revision: i64) {
+        if !self.meddled.is_cancelled() && guard.is_valid() {
+            self.grants.lock().unwrap().push((Share::of(guard, share), revision));
+        }
+    }
+
+    pub(super) fn note_write(&self, key: &str, guard: &Guard, share: u32) {
+        self.writers.lock().unwrap().insert(key.to_owned(), Share::of(guard, share));
+    }
+
+    /// Checks that a fenced write has come before each later hold that excludes its own. A rewind mixes up revisions.
+    pub(super) fn check_write(&self, key: &str, revision: i64) {
+        let writers = self.writers.lock().unwrap();
+        let Some(writer) = writers.get(key).filter(|_| self.weather != Weather::Rewinds) else { return };
+        for (later, begun) in self.grants.lock().unwrap().iter() {
+            let excludes = later.name == writer.name && later.token > writer.token && later.size + writer.size > ALL;
+            assert!(!excludes || revision <= *begun, "token {} writes while {} holds", writer.token, later.token);
+        }
     }
 
     pub(super) fn valid(&self) -> Vec<(Arc<Hold>, u32)> {
