@@ -642,3 +642,15 @@ async fn a_token_that_was_stored_compares_as_before() -> TestResult {
     })
     .await
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_ignores_a_deeper_election_that_begins_later() -> TestResult {
+    let session = tenure::testing::FakeEtcd::new().session(Duration::from_secs(10)).await?;
+    let mut seen = session.election("a").observe().await?;
+    assert_eq!(soon("nobody leads", seen.next()).await.transpose()?, Some(Observation::Vacant));
+    let _deeper = session.election("a/b").campaign("deeper").await?;
+    let term = session.election("a").campaign("own").await?;
+    let next = soon("a leader", seen.next()).await.transpose()?;
+    assert!(matches!(&next, Some(Observation::Leader(leader)) if leader.token() == term.token()), "{next:?}");
+    Ok(())
+}

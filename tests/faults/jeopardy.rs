@@ -124,3 +124,20 @@ async fn a_borrow_of_the_health_does_not_stop_the_renewals() -> TestResult {
     assert!(guard.is_valid());
     Ok(())
 }
+
+/// Each reply comes after 70 % of the TTL. It keeps the lease, and leaves too little time for new work.
+#[tokio::test(start_paused = true)]
+async fn a_reply_that_is_too_late_does_not_end_jeopardy() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    let lease = session.lease_id();
+    tokio::time::sleep(TTL).await;
+    etcd.latency(TTL * 7 / 20);
+    let mut health = session.health();
+    soon("jeopardy", health.wait_for(|health| matches!(health, Health::Jeopardy(_)))).await?;
+
+    let safe = tokio::time::timeout(3 * TTL, health.wait_for(Health::is_safe)).await.is_ok();
+    assert!(!safe, "it is safe with {:?} left", session.deadline().remaining());
+    assert!(session.lease_id() == lease && !session.deadline().remaining().is_zero(), "no late reply has come");
+    Ok(())
+}

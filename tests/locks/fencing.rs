@@ -366,3 +366,24 @@ async fn a_hold_does_not_pass_in_memory_once_its_condition_was_given_out() -> Te
     }
     Ok(())
 }
+
+/// The write arrives although its future is dropped.
+#[tokio::test(start_paused = true)]
+async fn the_write_of_a_dropped_txn_lands_before_the_next_task_holds() -> TestResult {
+    const LATENCY: Duration = Duration::from_millis(100);
+    let etcd = FakeEtcd::new();
+    etcd.keep_dropped_requests();
+    let mutex = etcd.session(LONG).await?.mutex("name");
+    let first = mutex.lock().await?;
+    let mut next = mutex.enqueue().await?;
+    tokio::time::sleep(10 * LATENCY).await;
+
+    etcd.latency(LATENCY);
+    assert!(timeout(LATENCY / 2, first.txn(put("data", "late"))).await.is_err());
+    drop(first);
+    let _second = soon("its turn", next.granted()).await?;
+    let granted_at = etcd.revision();
+    let written = etcd.client().await?.get("data", None).await?.take_kvs().pop().expect("the write has arrived");
+    assert!(written.mod_revision() <= granted_at, "it was written while the next task held");
+    Ok(())
+}
