@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use etcd_client::{WatchOptions, WatchResponse};
 use tokio::sync::mpsc;
@@ -69,11 +70,13 @@ pub(super) struct Relay {
     watches: HashMap<i64, RelayedWatch>,
     /// What etcd has created, and nobody follows.
     surplus: VecDeque<i64>,
+    /// How many watches etcd has created or refused.
+    answers: Arc<AtomicU64>,
 }
 
 impl Relay {
-    pub(super) fn new(orders: mpsc::UnboundedReceiver<WatchOrder>) -> Self {
-        Self { orders, watches: HashMap::new(), surplus: VecDeque::new() }
+    pub(super) fn new(orders: mpsc::UnboundedReceiver<WatchOrder>, answers: Arc<AtomicU64>) -> Self {
+        Self { orders, watches: HashMap::new(), surplus: VecDeque::new(), answers }
     }
 
     /// Opens the stream, and serves it until it fails.
@@ -92,6 +95,7 @@ impl Relay {
                 order = self.orders.recv(), if stream.has_room() => match order {
                     None => return Ok(()),
                     Some(WatchOrder::Cancel(id)) => self.forget(id),
+                    Some(WatchOrder::Create(watch)) if watch.observer.is_closed() => {}
                     Some(WatchOrder::Create(watch)) => {
                         let NewWatch { id, key, options, observer } = *watch;
                         self.watches.insert(id, RelayedWatch { observer, is_created: false });
@@ -122,6 +126,9 @@ impl Relay {
     }
 
     fn hear(&mut self, reply: WatchReply, response: WatchResponse) {
+        if response.created() {
+            self.answers.fetch_add(1, Relaxed);
+        }
         match reply {
             WatchReply::Created(id) => match self.watches.get_mut(&id) {
                 Some(watch) => {

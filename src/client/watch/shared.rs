@@ -7,6 +7,8 @@
 //! 4. The task of a stream logs in, not each observer. For a while after a refusal, all get that refusal again.
 //! 5. Each read of an observer is a stream, too. So they take turns.
 
+use std::mem::replace;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -17,13 +19,20 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::relay::{NewWatch, Refusal, Relay, Relayed, StreamFailure, WatchOrder};
 use super::token::WatchToken;
+use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
 use crate::error::CallError;
 use crate::sync::lock;
-use crate::transport::{SILENCE_THRESHOLD, patiently};
+use crate::transport::patiently;
 
 const MAX_STREAMS: usize = 4;
-const MAX_READS: usize = 8;
+
+/// How many reads may be on their way for watches that start, and for watches that are silent.
+const MAX_START_READS: usize = 6;
+const MAX_CHECK_READS: usize = 4;
+
+/// A read that takes longer may have met a member that hangs, and gives its turn up.
+const LONGEST_TURN: Duration = Duration::from_secs(1);
 
 /// How many responses wait for an observer whose task does not run.
 const MAX_PENDING_RESPONSES: usize = 1_024;
@@ -33,7 +42,20 @@ pub(crate) struct SharedStreams {
     /// How long a watch may be silent, or a login refused: the TTL of a session.
     pub(crate) ttl: Duration,
     streams: Mutex<OpenStreams>,
-    reads: Semaphore,
+    start_reads: Semaphore,
+    check_reads: Semaphore,
+}
+
+/// Why an observer reads. A check must not delay a start.
+#[derive(Clone, Copy)]
+pub(crate) enum ReadPurpose {
+    Start,
+    Check,
+}
+
+/// The right to send a read.
+pub(crate) struct ReadTurn<'a> {
+    _permit: Option<SemaphorePermit<'a>>,
 }
 
 #[derive(Default)]
@@ -49,6 +71,10 @@ struct OpenStreams {
 /// Each of its watches keeps it.
 struct SharedStream {
     number: u64,
+    /// The history in which it was opened. Its revisions say nothing about a later one.
+    epoch: Epoch,
+    /// How many of its watches etcd has created or refused.
+    answers: Arc<AtomicU64>,
     orders: mpsc::UnboundedSender<WatchOrder>,
     /// Set if the stream has logged in before it opened.
     token: Arc<OnceLock<WatchToken>>,
@@ -73,7 +99,13 @@ pub(crate) struct SharedWatch {
 
 impl SharedStreams {
     pub(crate) fn new(requests: Requests, ttl: Duration) -> Arc<Self> {
-        Arc::new(Self { requests, ttl, streams: Mutex::default(), reads: Semaphore::new(MAX_READS) })
+        Arc::new(Self {
+            requests,
+            ttl,
+            streams: Mutex::default(),
+            start_reads: Semaphore::new(MAX_START_READS),
+            check_reads: Semaphore::new(MAX_CHECK_READS),
+        })
     }
 
     /// Begins a watch. Its first response says whether etcd has created it. Fails if it needs a login, and one was just
@@ -85,7 +117,7 @@ impl SharedStreams {
         choice: StreamChoice,
     ) -> Result<SharedWatch, Refusal> {
         let mut streams = lock(&self.streams);
-        let is_open = |stream: &Arc<SharedStream>| !stream.orders.is_closed();
+        let is_open = |stream: &Arc<SharedStream>| !stream.orders.is_closed() && !stream.epoch.is_over();
         let mut open: Vec<_> = streams.open.iter().filter_map(Weak::upgrade).filter(is_open).collect();
         let mut retired = None;
         if open.last().is_none_or(|newest| newest.number <= choice.newer_than) {
@@ -119,21 +151,27 @@ impl SharedStreams {
         (self.ttl / 10).min(self.requests.call_limit)
     }
 
-    /// Waits for a turn to [read](Self::read). Cancel safe.
-    pub(crate) async fn turn(&self) -> SemaphorePermit<'_> {
-        self.reads.acquire().await.expect("it is never closed")
+    /// Waits for a turn to [read](Self::read), for one TTL at most: observers whose runtime stands still keep theirs.
+    /// Cancel safe.
+    pub(crate) async fn turn(&self, purpose: ReadPurpose) -> ReadTurn<'_> {
+        let turns = match purpose {
+            ReadPurpose::Start => &self.start_reads,
+            ReadPurpose::Check => &self.check_reads,
+        };
+        let permit = patiently(self.ttl, self.requests.recovery.over(), turns.acquire()).await;
+        ReadTurn { _permit: permit.and_then(Result::ok) }
     }
 
-    /// Reads the keys with a prefix. A read that is late gives its turn up, since it may have met a member that hangs.
+    /// Reads the keys with a prefix.
     pub(crate) async fn read(
         &self,
-        turn: SemaphorePermit<'_>,
+        turn: ReadTurn<'_>,
         prefix: &str,
         options: GetOptions,
     ) -> Result<GetResponse, CallError> {
         let mut kv = self.requests.kv.clone();
         let mut read = Box::pin(self.requests.call(kv.get(prefix, Some(options.with_prefix()))));
-        if let Some(answer) = patiently(SILENCE_THRESHOLD, self.requests.recovery.over(), &mut read).await {
+        if let Some(answer) = patiently(LONGEST_TURN, self.requests.recovery.over(), &mut read).await {
             return answer;
         }
         drop(turn);
@@ -144,8 +182,18 @@ impl SharedStreams {
     fn open(self: &Arc<Self>, number: u64, choice: StreamChoice) -> Arc<SharedStream> {
         let (orders, ordered) = mpsc::unbounded_channel();
         let token = Arc::<OnceLock<WatchToken>>::default();
-        let serving = self.clone().serve(Relay::new(ordered), choice.needs_login.then(|| token.clone()));
-        Arc::new(SharedStream { number, orders, token, task: AbortOnDropHandle::new(tokio::spawn(serving)) })
+        let answers = Arc::<AtomicU64>::default();
+        let epoch = self.requests.kv.epoch();
+        let serving =
+            self.clone().serve(Relay::new(ordered, answers.clone()), choice.needs_login.then(|| token.clone()));
+        Arc::new(SharedStream {
+            number,
+            epoch,
+            answers,
+            orders,
+            token,
+            task: AbortOnDropHandle::new(tokio::spawn(serving)),
+        })
     }
 
     async fn serve(self: Arc<Self>, mut relay: Relay, login: Option<Arc<OnceLock<WatchToken>>>) {
@@ -153,8 +201,12 @@ impl SharedStreams {
             let mut token = WatchToken::default();
             let renewed = token.renew(&self.requests).await;
             let refusal = renewed.err().map(|error| Refusal { error: Arc::new(error), at: Instant::now() });
-            lock(&self.streams).refusal = refusal.clone();
+            let last = replace(&mut lock(&self.streams).refusal, refusal.clone());
             if let Some(refusal) = refusal {
+                if last.is_none() {
+                    let error = &*refusal.error;
+                    tracing::warn!(target: "tenure::election::observe", %error, "observers cannot log in, and see no changes");
+                }
                 return relay.fail(&StreamFailure::Refused(refusal));
             }
             let _ = login.set(token);
@@ -166,6 +218,20 @@ impl SharedStreams {
 }
 
 impl SharedWatch {
+    /// Returns the first response, as [`next`](Self::next) does. Many watches may be in line before this one, so it times
+    /// out only if etcd answers for none of them.
+    pub(crate) async fn first(&mut self, requests: &Requests) -> Result<Option<Relayed>, CallError> {
+        loop {
+            let answers = self.stream.answers.load(Relaxed);
+            if let Some(first) = patiently(requests.call_limit, requests.recovery.over(), self.next()).await {
+                return Ok(first);
+            }
+            if self.stream.answers.load(Relaxed) == answers {
+                return Err(CallError::TimedOut);
+            }
+        }
+    }
+
     /// Returns the next response. `None` means that nothing has failed, but the observer needs a new watch. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<Relayed> {
         self.responses.recv().await

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tokio::sync::{SemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::step::{Event, Observation, ObserverState, What, step};
@@ -22,13 +22,13 @@ use crate::backoff;
 use crate::client::data_below;
 use crate::client::kv::Epoch;
 use crate::client::watch::relay::{Refusal, Relayed, StreamFailure};
-use crate::client::watch::shared::{SharedStreams, SharedWatch, StreamChoice};
+use crate::client::watch::shared::{ReadPurpose, ReadTurn, SharedStreams, SharedWatch, StreamChoice};
 use crate::client::watch::token::may_be_expired;
 use crate::election::leader::Leader;
 use crate::error::{CallError, Error, Result, is_denial, is_wrong_password, lacks_user};
 use crate::name::{Key, Name};
 use crate::printable::printable;
-use crate::transport::{SILENCE_THRESHOLD, patiently};
+use crate::transport::SILENCE_THRESHOLD;
 use etcd_client::{self, EventType, GetOptions, GetResponse, WatchOptions, WatchResponse};
 
 /// How many observations wait for a slow consumer. After that, it gets only the present one.
@@ -172,7 +172,12 @@ impl Observer {
                     sleep(streams.login_pause().saturating_sub(at.elapsed())).await;
                     continue;
                 }
-                Break::Broken(why) | Break::Denied(why) => why,
+                Break::Broken(why) | Break::Denied(why) => {
+                    if !has_lasted && last_start == WatchStart::AfterMove {
+                        start = last_start;
+                    }
+                    why
+                }
                 Break::Moved => {
                     start = WatchStart::AfterMove;
                     "it moves to another stream".to_owned()
@@ -211,10 +216,9 @@ impl Observer {
             Err(refusal) => return (Break::Refused(refusal), Duration::ZERO),
         };
         self.resumed = None;
-        let requests = &self.streams.requests;
-        let created = match patiently(requests.call_limit, requests.recovery.over(), watch.next()).await {
-            Some(first) => self.hear(first, resume).await,
-            None => Err(CallError::TimedOut.into()),
+        let created = match watch.first(&self.streams.requests).await {
+            Ok(first) => self.hear(first, resume).await,
+            Err(error) => Err(error.into()),
         };
         let begun = Instant::now();
         let why = match created {
@@ -238,7 +242,7 @@ impl Observer {
         let epoch = self.epoch.clone();
         let streams = self.streams.clone();
         loop {
-            let silence = sleep_until(heard + streams.ttl).then(|()| streams.turn());
+            let silence = sleep_until(heard + streams.ttl).then(|()| streams.turn(ReadPurpose::Check));
             let outcome = tokio::select! {
                 biased;
                 () = epoch.over() => return Break::Rewound,
@@ -263,7 +267,7 @@ impl Observer {
         let response = relayed.ok_or(Break::Moved)??;
         if response.canceled() {
             if lacks_user(response.cancel_reason()) {
-                self.read(self.streams.turn().await, GetOptions::new()).await?;
+                self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
             }
             return Err(Break::cancelled(response.cancel_reason(), response.compact_revision()));
         }
@@ -271,7 +275,7 @@ impl Observer {
             // The watch reports everything from now on. A read shows what exists already; and if the watch went on
             // where the last one was, whether it did so in the same history. An older read would leave a gap.
             self.epoch.reach(response.header());
-            let present = self.read(self.streams.turn().await, GetOptions::new()).await?;
+            let present = self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
             match resume {
                 None => self.advance(present),
                 Some(_) => self.resumed = Some(present),
@@ -288,7 +292,8 @@ impl Observer {
     /// Goes on at the oldest `revision` that etcd still has. The last watch has worked until a moment ago, so it has
     /// reported what came before.
     async fn skip_to(&mut self, revision: i64) -> Result<(), Break> {
-        let then = self.read(self.streams.turn().await, GetOptions::new().with_revision(revision)).await?;
+        let then =
+            self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new().with_revision(revision)).await?;
         self.advance(Event { revision, ..then });
         Ok(())
     }
@@ -306,12 +311,7 @@ impl Observer {
 
     /// Nothing was heard for a TTL: a member that is cut off from its cluster may keep silent. A watch that went on
     /// where the last one was, and misses a change too, goes on in another history.
-    async fn doubt(
-        &mut self,
-        turn: SemaphorePermit<'_>,
-        watch: &mut SharedWatch,
-        resume: Option<i64>,
-    ) -> Result<(), Break> {
+    async fn doubt(&mut self, turn: ReadTurn<'_>, watch: &mut SharedWatch, resume: Option<i64>) -> Result<(), Break> {
         let What::Everyone(candidates) = self.read(turn, GetOptions::new()).await?.what else { return Ok(()) };
         if candidates == self.state.candidates {
             return Ok(());
@@ -324,7 +324,7 @@ impl Observer {
         }
     }
 
-    async fn read(&self, turn: SemaphorePermit<'_>, options: GetOptions) -> Result<Event, Break> {
+    async fn read(&self, turn: ReadTurn<'_>, options: GetOptions) -> Result<Event, Break> {
         let reply = self.streams.read(turn, self.name.prefix(), options).await?;
         data_below::check_list(&[&self.name], &reply);
         Ok(everyone(&self.name, &reply))
