@@ -24,7 +24,7 @@
 //! | `error/status.rs` | whether a failure is worth a retry |
 //! | `client/requests.rs` | retries and hedges of reads and other single calls |
 //! | `engine/queue/retry.rs`, `session/driver/send.rs`, `session/driver/claim.rs` | those of the engine's requests |
-//! | `session/renewal.rs` | those of the request for a lease |
+//! | `session/renewal/grant.rs`, `session/renewal/next_lease.rs` | those of the request for a lease |
 //! | `session/own_key/writer.rs`, `session/watch/list.rs` | retries of the writes of own keys, and of the lists for watches |
 //! | `lock/queue_handle.rs`, `election/priority.rs`, `once/slot.rs`, `numbers.rs` | retries of whole operations |
 //! | `transport/links.rs` | whether a request that was never sent goes to another member, without a token |
