@@ -28,10 +28,10 @@ use crate::sync::lock;
 use crate::transport::connection::caller::Origin;
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::links::Links;
-use crate::transport::times::{CALL_TIMEOUT, LOGIN_TIMEOUT};
+use crate::transport::times::{CALL_TIMEOUT, LOGIN_TIMEOUT, RECOVERY_TIMEOUT};
 
-/// After a slow login, etcd still refuses requests that have left with the old token. For so long, these get the same
-/// new one.
+/// After a slow login, etcd still refuses requests that have left with the old token. At least for so long, these get
+/// the same new one. A session that recovers waits longer for such refusals, so half of the login's time counts, too.
 const SLOW_TOKEN_RETENTION: Duration = Duration::from_secs(3);
 
 const FIRST_REFUSAL_PAUSE: Duration = Duration::from_millis(500);
@@ -115,8 +115,9 @@ impl Logins {
 
         let now = Instant::now();
         if !login.reply.is_refusal() {
-            let was_slow = login.ended - login.begun >= CALL_TIMEOUT;
-            self.kept = was_slow.then(|| (login.reply.clone(), now + SLOW_TOKEN_RETENTION));
+            let took = login.ended - login.begun;
+            let retention = (took / 2).clamp(SLOW_TOKEN_RETENTION, RECOVERY_TIMEOUT);
+            self.kept = (took >= CALL_TIMEOUT).then(|| (login.reply.clone(), now + retention));
             self.accepted = Some(message);
             self.refused_since = None;
         } else if self.accepted == Some(message) {
