@@ -203,7 +203,7 @@ impl SharedStreams {
             let refusal = renewed.err().map(|error| Refusal { error: Arc::new(error), at: Instant::now() });
             let last = replace(&mut lock(&self.streams).refusal, refusal.clone());
             if let Some(refusal) = refusal {
-                if last.is_none() {
+                if last.is_none_or(|last| last.at.elapsed() > self.ttl) {
                     let error = &*refusal.error;
                     tracing::warn!(target: "tenure::election::observe", %error, "observers cannot log in, and see no changes");
                 }

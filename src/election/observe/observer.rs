@@ -168,7 +168,8 @@ impl Observer {
                         return error.duplicate();
                     }
                     start = last_start;
-                    choice.needs_login = true;
+                    // The client may have a new token after the pause.
+                    choice.needs_login = false;
                     sleep(streams.login_pause().saturating_sub(at.elapsed())).await;
                     continue;
                 }
