@@ -17,7 +17,7 @@ use futures_util::future::{select_ok, try_join};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{HeaderValue, Response, request::Parts};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Status, body::Body};
 
 use super::disabled::{AUTHENTICATE, TOKEN, stale_token};
@@ -28,14 +28,15 @@ use crate::transport::connection::link::{Link, status_of, unreachable};
 use crate::transport::connection::recovery::patiently;
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::connection::status_class::StatusClass;
-use crate::transport::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
+use crate::transport::times::{CALL_TIMEOUT, RECOVERY_TIMEOUT, SILENCE_THRESHOLD};
 
 /// The last token that was found to hang. A client has one token at a time.
 #[derive(Default)]
 pub(crate) struct HangingToken(Mutex<Option<HeaderValue>>);
 
 impl HangingToken {
-    /// Checks the token of `link` after requests were `overdue` there, at most once in the time limit of a call.
+    /// Checks the token of `link` after requests were `overdue` there, at most once in the time limit of a call. During a
+    /// recovery, a slow check is followed by a longer pause.
     pub(crate) async fn look_for(&self, link: &Link, overdue: &Notify) {
         loop {
             overdue.notified().await;
@@ -45,12 +46,14 @@ impl HangingToken {
             }
             // While authentication is off, each login gives the same empty token.
             let Some(token) = link.token().filter(|token| !token.is_empty()) else { continue };
-            let next = Instant::now() + CALL_TIMEOUT;
+            let begun = Instant::now();
             if hangs(link.clone(), &token).await {
                 tracing::debug!(target: "tenure::reach::failover", "etcd ignores the token, as after a restore");
                 *lock(&self.0) = Some(token);
             }
-            sleep_until(next).await;
+            let longer_pause = RECOVERY_TIMEOUT.min(4 * begun.elapsed());
+            let _ = timeout(longer_pause, link.health.facts.recoveries.any_over()).await;
+            sleep_until(begun + CALL_TIMEOUT).await;
         }
     }
 
