@@ -26,7 +26,9 @@ pub fn cases(sessions: u32) -> [Case; 4] {
         go: None,
         ..stall(sessions)
     };
-    let three_members = Case { id: THREE_MEMBERS.into(), places: vec![Place::ThreeMembers], ..stall(sessions) };
+    // A session costs three members about three times as much as one, and they have only twice the CPU.
+    let fewer = (sessions * 7 / 10).max(1);
+    let three_members = Case { id: THREE_MEMBERS.into(), places: vec![Place::ThreeMembers], ..stall(fewer) };
     let restart = Case {
         id: RESTART.into(),
         title: title(sessions, "etcd is killed and stays down"),
