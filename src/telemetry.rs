@@ -1,7 +1,7 @@
 //! Spans and metrics.
 //!
-//! A subscriber or a recorder may panic, as on a full disk. If the thread is unwinding already, that aborts the process.
-//! So whatever a `Drop` tells them goes through [`outside_panic`].
+//! A subscriber or a recorder may panic, as on a full disk. If the thread is unwinding already, that aborts the
+//! process. So whatever a `Drop` tells them goes through [`outside_panic`].
 #![cfg_attr(
     not(any(feature = "metrics", feature = "metrics-0-25")),
     allow(unused_variables, dead_code, reason = "what is measured goes nowhere")

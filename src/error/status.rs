@@ -263,8 +263,8 @@ pub(crate) fn is_denial(reason: &str) -> bool {
     reason.to_lowercase().contains("permission")
 }
 
-/// Whether the reason of a refusal or a cancelled watch is that authentication has been switched on. A read then logs in
-/// if the client has a password, and otherwise gets the refusal.
+/// Whether the reason of a refusal or a cancelled watch is that authentication has been switched on. A read then logs
+/// in if the client has a password, and otherwise gets the refusal.
 pub(crate) fn lacks_user(reason: &str) -> bool {
     reason.ends_with(NO_USER)
 }

@@ -138,8 +138,8 @@ async fn a_forbidden_role_that_keeps_trying_costs_the_others_nothing() -> TestRe
     Ok(())
 }
 
-/// Each observer finds the token of the newest stream expired. Old streams are closed, after etcd has compacted the last
-/// revision that their observers have seen.
+/// Each observer finds the token of the newest stream expired. Old streams are closed, after etcd has compacted the
+/// last revision that their observers have seen.
 #[tokio::test]
 async fn observers_miss_nothing_while_one_token_after_the_other_expires() -> TestResult {
     const NAMES: usize = 8;
@@ -290,8 +290,8 @@ async fn refused_logins(world: &World) -> f64 {
     metrics.lines().filter(is_refusal).filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 
-/// A new password voids all JWT tokens. The watches go on, and their reads after 10 s of silence are refused. The user's
-/// own client sends each login to etcd.
+/// A new password voids all JWT tokens. The watches go on, and their reads after 10 s of silence are refused. The
+/// user's own client sends each login to etcd.
 #[tokio::test]
 async fn observers_wait_for_a_new_password_with_few_logins() -> TestResult {
     let dir = tempfile::tempdir()?;

@@ -2,7 +2,8 @@
 //! them: renewals, new leases, the watch stream, the checks of the history, datagrams, and the services on top.
 //!
 //! 1. Valid holds exclude each other, and come in the order of their tokens. No waiter fails, each limit is kept, and no
-//!    fenced write is applied twice, or after the next hold has begun. A dropped request still arrives. Work runs only under a valid hold, however it behaves.
+//!    fenced write is applied twice, or after the next hold has begun. A dropped request still arrives. Work runs only
+//!    under a valid hold, however it behaves.
 //! 2. A hold is lost only for a reason that the storm can cause.
 //! 3. After the storm, every call completes and every service works.
 //! 4. Open sessions that do nothing have only their lease, their session key and its watch.

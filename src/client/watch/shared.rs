@@ -218,8 +218,8 @@ impl SharedStreams {
 }
 
 impl SharedWatch {
-    /// Returns the first response, as [`next`](Self::next) does. Many watches may be in line before this one, so it times
-    /// out only if etcd answers for none of them.
+    /// Returns the first response, as [`next`](Self::next) does. Many watches may be in line before this one, so it
+    /// times out only if etcd answers for none of them.
     pub(crate) async fn first(&mut self, requests: &Requests) -> Result<Option<Relayed>, CallError> {
         loop {
             let answers = self.stream.answers.load(Relaxed);
@@ -232,7 +232,8 @@ impl SharedWatch {
         }
     }
 
-    /// Returns the next response. `None` means that nothing has failed, but the observer needs a new watch. Cancel safe.
+    /// Returns the next response. `None` means that nothing has failed, but the observer needs a new watch. Cancel
+    /// safe.
     pub(crate) async fn next(&mut self) -> Option<Relayed> {
         self.responses.recv().await
     }

@@ -1,8 +1,8 @@
 //! Gets a new lease after a loss, without making the load on etcd worse.
 //!
 //! 1. The session has no hold left to lose, so it [recovers](crate::transport::Recovery): it waits for slow answers.
-//! 2. The recovery ends when etcd answers the session key or a probe promptly, since older requests are probably lost then. It also ends
-//!    with the first hold, with the session, and at the latest [`RECOVERY_TIMEOUT`] after the grant.
+//! 2. The recovery ends when etcd answers the session key or a probe promptly, since older requests are probably lost
+//!    then. It also ends with the first hold, with the session, and at the latest [`RECOVERY_TIMEOUT`] after the grant.
 //! 3. A lease that comes late is renewed before the session uses it. A new one would come as late.
 
 use std::pin::pin;

@@ -79,7 +79,8 @@ impl Link {
     }
 }
 
-/// etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no permission.
+/// etcd takes a transaction for a write if it has anything but reads. This one names no key, and so needs no
+/// permission.
 pub(crate) fn empty_write() -> Txn {
     Txn::new().and_then([TxnOp::txn(Txn::new())])
 }

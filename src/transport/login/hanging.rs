@@ -35,8 +35,8 @@ use crate::transport::times::{CALL_TIMEOUT, RECOVERY_TIMEOUT, SILENCE_THRESHOLD}
 pub(crate) struct HangingToken(Mutex<Option<HeaderValue>>);
 
 impl HangingToken {
-    /// Checks the token of `link` after requests were `overdue` there, at most once in the time limit of a call. During a
-    /// recovery, a slow check is followed by a longer pause.
+    /// Checks the token of `link` after requests were `overdue` there, at most once in the time limit of a call. During
+    /// a recovery, a slow check is followed by a longer pause.
     pub(crate) async fn look_for(&self, link: &Link, overdue: &Notify) {
         loop {
             overdue.notified().await;
