@@ -725,7 +725,7 @@ fn comeback() {
 #[test]
 #[ignore = "long"]
 fn fleet_comeback_one_member() {
-    simulate(|plan| _ = fleet_comes_back(plan, 1, Route::AllMembers));
+    simulate(|plan| _ = fleet_comes_back(plan, 1, Route::AllMembers).at_most(Comeback, 30_000));
 }
 
 #[test]
