@@ -7,8 +7,9 @@ use crate::common::{LONG, TestResult, World, disable_auth, enable_auth, on, on_e
 use futures_util::future::join_all;
 use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
-use tenure::{Error, Session, SessionBuilder};
+use tenure::{Error, Health, Session, SessionBuilder};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 /// Services start beside a member that hangs, too.
 #[tokio::test]
@@ -56,6 +57,43 @@ async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> Test
         world.etcd.resume(frozen)?;
         let failed: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().err()).collect();
         assert!(failed.len() < 36, "{failed:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// The followers pass the waiting grants on to their leader, which stays frozen. etcd reports that only after 7 s.
+#[tokio::test]
+#[ignore = "measures time"]
+async fn sessions_get_new_leases_if_only_the_followers_return_from_a_stall() -> TestResult {
+    let _machine = crate::half_of_the_machine().await;
+    on(Etcd::cluster(3), async |world: &World| {
+        let leader = world.etcd.leader().await?;
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        let client = world.etcd.member_client(followers[0]).await?;
+        let mut sessions = Vec::new();
+        for follower in followers {
+            let builder = SessionBuilder::connect([&world.etcd.endpoints()[follower]]);
+            sessions.push(builder.ttl(Duration::from_secs(4)).patience(LONG).open().await?);
+        }
+
+        (0..3).try_for_each(|member| world.etcd.pause(member))?;
+        for session in &sessions {
+            soon("the lease is lost", session.health().wait_for(|health| matches!(health, Health::Lost(_)))).await?;
+        }
+        // Only this session has a read that is overdue.
+        assert!(sessions[0].election("name").leader().await.is_err());
+        followers.into_iter().try_for_each(|follower| world.etcd.resume(follower))?;
+        let writes = async || timeout(Duration::from_millis(500), client.kv_client().delete("key", None)).await;
+        until("etcd has a new leader", async || matches!(writes().await, Ok(Ok(_)))).await;
+
+        let serves = Instant::now();
+        for session in &sessions {
+            soon("a new lease", session.health().wait_for(Health::is_safe)).await?;
+        }
+        let took = serves.elapsed();
+        world.etcd.resume(leader)?;
+        assert!(took < Duration::from_secs(2), "it has taken {took:?}");
         Ok(())
     })
     .await

@@ -41,6 +41,7 @@ const SMALL_BYTES: usize = 16_384;
 pub(crate) struct Exchange {
     health: Arc<LinkHealth>,
     uri: Uri,
+    sent: Instant,
     /// Known when the first message leaves.
     kind: OnceLock<RequestKind>,
     /// How many bytes have left.
@@ -68,6 +69,7 @@ impl Exchange {
             _open: health.open_requests.token(),
             health,
             uri,
+            sent: Instant::now(),
             kind: OnceLock::new(),
             length: AtomicUsize::new(0),
             unread: Mutex::new(Some(body)),
@@ -81,7 +83,6 @@ impl Exchange {
         origin: Origin,
     ) -> Result<Response<Body>, BoxError> {
         let request = Request::from_parts(head, Body::new(Outgoing { exchange: self.clone(), body: None }));
-        let sent = Instant::now();
         let mut moved = self.end_of_stream(origin);
         let response = tokio::select! {
             biased;
@@ -92,12 +93,13 @@ impl Exchange {
         self.judge(response.headers());
         // etcd may refuse a write before Raft has it.
         if self.kind().is_proposal() && !response.headers().contains_key(Status::GRPC_STATUS) {
-            self.health.note_write(sent);
+            self.health.note_write(self.sent);
         }
         Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, has_begun: false, moved })))
     }
 
-    /// Completes when the request is probably lost: its member is replaced, or a later write has overtaken it.
+    /// Completes when the request is probably lost: its member is replaced, or a later write or an election has
+    /// overtaken it.
     async fn until_lost(&self) {
         // A login has rules of its own, in `login/doubt.rs`.
         if self.uri.path() == AUTHENTICATE {
@@ -107,10 +109,14 @@ impl Exchange {
         let is_small = || self.length.load(Relaxed) <= SMALL_BYTES;
         let overtaken = async {
             sleep(SILENCE_THRESHOLD).await;
-            if self.kind().is_proposal() && is_small() {
-                return self.health.until_overtaken().await;
+            if !self.kind().is_proposal() || !is_small() {
+                return pending().await;
             }
-            pending().await
+            tokio::select! {
+                biased;
+                () = self.health.until_overtaken() => {}
+                () = self.health.until_elected() => {}
+            }
         };
         self.health.replaced.run_until_cancelled(overtaken).await;
 
@@ -146,7 +152,7 @@ impl Exchange {
     /// Reports the error in the headers or trailers of the response, if there is one.
     fn judge(&self, headers: &http::HeaderMap) {
         if let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) {
-            self.health.judge(self.kind(), &status);
+            self.health.judge(self.kind(), self.sent, &status);
         }
     }
 }
@@ -190,7 +196,7 @@ impl Incoming {
             self.exchange.health.read_header(&header);
         }
         self.has_begun = true;
-        self.exchange.health.on_response(kind);
+        self.exchange.health.on_response(kind, self.exchange.sent);
     }
 }
 

@@ -60,6 +60,11 @@ impl RequestKind {
         matches!(self, Self::Write | Self::Grant)
     }
 
+    /// Returns whether only a member with a leader answers requests of this kind.
+    pub(crate) fn needs_leader(self) -> bool {
+        !matches!(self, Self::Watch | Self::Other)
+    }
+
     pub(crate) fn plural(self) -> &'static str {
         match self {
             Self::Read => "reads",

@@ -36,6 +36,10 @@ pub(crate) struct LinkHealth {
     prompt_write: watch::Sender<Option<Instant>>,
     /// The id of the member in the last reply, or 0.
     member: AtomicU64,
+    /// The highest term of Raft in a reply, or 0.
+    term: AtomicU64,
+    /// A reply during a recovery has shown that etcd has a new leader.
+    elected: Notify,
     pub(crate) facts: Arc<RouteFacts>,
     /// Each request has a token until the end of its response. Health checks have none.
     pub(crate) open_requests: TaskTracker,
@@ -47,11 +51,16 @@ impl LinkHealth {
         Self { facts, ..Self::default() }
     }
 
-    /// Notes who has answered.
+    /// Notes who has answered, and in which term.
     pub(crate) fn read_header(&self, header: &PbResponseHeader) {
         let last = self.member.swap(header.member_id, Relaxed);
         if last != 0 && header.member_id != 0 && last != header.member_id {
             self.facts.note_spread();
+        }
+
+        let last = self.term.fetch_max(header.raft_term, Relaxed);
+        if last != 0 && last < header.raft_term && self.facts.recoveries.all_last() {
+            self.elected.notify_waiters();
         }
     }
 
@@ -80,6 +89,12 @@ impl LinkHealth {
         self.unanswered().forget_pace();
     }
 
+    /// Completes when etcd shows a new leader while the sessions recover. An older write has probably gone to the last
+    /// one, and no health check may come to overtake it: the election makes the member look busy.
+    pub(crate) async fn until_elected(&self) {
+        self.elected.notified().await;
+    }
+
     /// Notes that a message leaves.
     pub(crate) fn on_request(&self, kind: RequestKind) {
         let begins_wait = self.unanswered().on_request(kind, Instant::now());
@@ -88,8 +103,12 @@ impl LinkHealth {
         }
     }
 
-    /// Notes an answer of etcd.
-    pub(crate) fn on_response(&self, kind: RequestKind) {
+    /// Notes an answer of etcd to a request that was `sent` then.
+    pub(crate) fn on_response(&self, kind: RequestKind, sent: Instant) {
+        if self.facts.recoveries.all_last() {
+            self.unanswered().note_load(kind, sent, Instant::now());
+        }
+
         let mut unanswered = self.unanswered();
         let was_reported = unanswered.is_reported();
         unanswered.on_response(kind, Instant::now());
@@ -101,10 +120,10 @@ impl LinkHealth {
         }
     }
 
-    /// Notes the error with which a request has ended.
-    pub(crate) fn judge(&self, kind: RequestKind, status: &Status) {
+    /// Notes the error with which a request has ended that was `sent` then.
+    pub(crate) fn judge(&self, kind: RequestKind, sent: Instant, status: &Status) {
         match StatusClass::of(status) {
-            StatusClass::Serves => self.on_response(kind),
+            StatusClass::Serves => self.on_response(kind, sent),
             StatusClass::Unavailable | StatusClass::Refuses => self.refuse(kind, status),
             StatusClass::Foreign | StatusClass::Broken => {}
         }

@@ -74,7 +74,7 @@ impl Link {
                 StatusClass::Broken => return Err(unreachable(status)),
             },
         }
-        self.health.on_response(kind);
+        self.health.on_response(kind, sent);
         Ok(())
     }
 }

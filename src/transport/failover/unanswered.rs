@@ -8,7 +8,7 @@
 //! 3. If a search finds nobody who does better, the kind is not overdue again for as long as it has been failing. So
 //!    the pauses between searches double, which spares an overloaded etcd. The first one is short, because the search
 //!    may have failed just as an election ended.
-//! 4. A member that has just answered slowly is *busy*. While its sessions recover, only a refusal is overdue there.
+//! 4. While the sessions recover, a member that has just answered slowly is *busy*: only a refusal is overdue there.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -102,10 +102,20 @@ impl Unanswered {
         }
     }
 
+    /// Notes whether the answer to a request that was `sent` then shows a busy member. The wait for its kind may be
+    /// much older than the request, and a stream much older than the wait.
+    pub(crate) fn note_load(&mut self, kind: RequestKind, sent: Instant, now: Instant) {
+        let Some(AnswerWait { since, refusal: None, .. }) = self.waits.get(&kind) else { return };
+        let took = now - sent.max(*since);
+        // Other answers may come before an election, and so hide that a write is lost with the last leader.
+        if took >= SILENCE_THRESHOLD && kind.needs_leader() {
+            self.busy_until = self.busy_until.max(Some(now + LONGEST_SEARCH_INTERVAL.min(3 * took)));
+        }
+    }
+
     pub(crate) fn on_response(&mut self, kind: RequestKind, now: Instant) {
         self.answers.insert(kind, now);
         let Some(AnswerWait { since, due, refusal: None, .. }) = self.waits.remove(&kind) else { return };
-        self.busy_until = self.busy_until.max(Some(now + LONGEST_SEARCH_INTERVAL.min(3 * (now - since))));
         let (pace, most) = match kind {
             RequestKind::Renewal => (&mut self.renewal_pace, LONGEST_RENEWAL_TIMEOUT.min(2 * (due - since))),
             _ => (&mut self.pace, CALL_TIMEOUT),
@@ -230,7 +240,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use RequestKind::{Read, Renewal, Write};
+    use RequestKind::{Read, Renewal, Watch, Write};
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -275,6 +285,26 @@ mod tests {
         assert_eq!(timeout(&[Read], Duration::ZERO, Renewal), SILENCE_THRESHOLD);
         assert_eq!(timeout(&[Renewal], Duration::ZERO, Renewal), SECOND);
         assert_eq!(timeout(&[Renewal; 9], Duration::ZERO, Renewal), LONGEST_RENEWAL_TIMEOUT);
+    }
+
+    #[test]
+    fn only_a_slow_answer_that_needs_a_leader_makes_a_member_busy() {
+        for (kind, took, spared) in [
+            (Renewal, SILENCE_THRESHOLD / 2, None),
+            (Renewal, SECOND, Some(3)),
+            (Read, 4 * SECOND, Some(10)),
+            (Watch, 4 * SECOND, None),
+        ] {
+            let mut unanswered = Unanswered::default();
+            let begun = Instant::now();
+            unanswered.on_request(Write, begun);
+            unanswered.on_request(kind, begun);
+            let now = begun + 20 * SECOND;
+            unanswered.note_load(kind, now - took, now);
+            unanswered.on_response(kind, now);
+            let due = spared.map_or(begun + SILENCE_THRESHOLD, |seconds| now + seconds * SECOND);
+            assert_eq!(unanswered.due_in_recovery(), Some(due), "{kind:?} after {took:?}");
+        }
     }
 
     #[test]
