@@ -21,9 +21,10 @@ pub(crate) fn jeopardy(sent: Moment, ttl: Duration) -> Moment {
     sent + ttl * 2 / 3
 }
 
-/// Returns until when a session may begin to use a new lease. Its next renewal then has about half of the TTL.
-pub(crate) fn latest_begin(sent: Moment, ttl: Duration) -> Moment {
-    sent + ttl / 2
+/// Returns how long after the sending of a renewal a session may begin to use a new lease. The next renewal then has
+/// about half of the TTL.
+pub(crate) fn oldest_renewal_to_begin(ttl: Duration) -> Duration {
+    ttl / 2
 }
 
 /// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy

@@ -119,16 +119,15 @@ impl Renewer {
         Err(Error::Unknown)
     }
 
-    /// Completes when a call that was `begun` then may be hedged. During a recovery, a probe goes in the place of each
-    /// hedge, until one shows that etcd is not slow.
+    /// Completes when a call that was `begun` then may be hedged. That is never during a recovery.
     async fn until_hedge(&self, begun: Instant) {
-        loop {
-            // Wait longer each time, in case the whole cluster is slow.
-            self.requests.acquire_hedge(FIRST_HEDGE_DELAY.max(begun.elapsed() / 5)).await;
-            self.probe().await;
-            if !self.requests.recovery.lasts() {
-                return;
-            }
-        }
+        let due = Instant::now() + hedge_delay(begun);
+        self.core.recovery.over().await;
+        self.requests.acquire_hedge(due.duration_since(Instant::now())).await;
     }
+}
+
+/// Returns the pause before the next hedge of a call that was `begun` then. It grows, in case the whole cluster is slow.
+pub(super) fn hedge_delay(begun: Instant) -> Duration {
+    FIRST_HEDGE_DELAY.max(begun.elapsed() / 5)
 }

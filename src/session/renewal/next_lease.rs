@@ -5,17 +5,19 @@
 //!    then. It also ends with the first hold, with the session, and at the latest [`RECOVERY_TIMEOUT`] after the grant.
 //! 3. A lease that comes late is renewed before the session uses it. A new one would come as late.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
-use super::grant::{TARGET, WantedLease};
+use super::grant::{TARGET, WantedLease, hedge_delay};
 use super::{Kept, Renewer};
 use crate::backoff::{self, Delays};
 use crate::error::{Error, Loss, Result};
 use crate::session::core::{Core, Phase};
-use crate::session::lease::Lease;
+use crate::session::lease::{Lease, times};
 use crate::transport::warnings::LoggedCauses;
 use crate::transport::{RECOVERY_TIMEOUT, SILENCE_THRESHOLD, empty_write};
 
@@ -88,7 +90,13 @@ impl Renewer {
         let core = &self.core;
         while !core.closing.is_cancelled() {
             core.recovery.begin();
-            let mut granting = pin!(self.grant(wanted, Instant::now() + RECOVERY_TIMEOUT));
+            let mut granting = pin!(async {
+                tokio::select! {
+                    biased;
+                    granted = self.grant(wanted, Instant::now() + RECOVERY_TIMEOUT) => granted,
+                    never = self.probe_until_recovered(None).then(|()| pending()) => never,
+                }
+            });
             let Some(granted) = core.closing.run_until_cancelled(&mut granting).await else {
                 failures.revoke_lost();
                 core.finish();
@@ -116,31 +124,39 @@ impl Renewer {
                 Err(error) => return Err(error),
             }
         }
-        lease.until_fresh().await;
+        lease.until_renewed_within(times::oldest_renewal_to_begin(lease.ttl)).await;
         Ok(())
     }
 
-    /// Ends the recovery in time. Meanwhile it probes, if a request may have met a member that hangs. The built-in
-    /// connection finds that out by itself.
-    pub(super) async fn finish_recovery(&self) {
-        let recovery = &self.core.recovery;
-        let probing = async {
-            let mut pause = self.core.call_limit;
-            while recovery.lasts() {
-                self.requests.acquire_hedge(pause).await;
-                self.probe().await;
-                pause *= 2;
-            }
-        };
-        let _ = timeout(RECOVERY_TIMEOUT, probing).await;
-        recovery.end();
+    /// Ends the recovery in time, once etcd has granted `lease`.
+    pub(super) async fn finish_recovery(&self, lease: &Lease) {
+        let _ = timeout(RECOVERY_TIMEOUT, self.probe_until_recovered(Some(lease))).await;
+        self.core.recovery.end();
     }
 
-    /// Ends a recovery if etcd answers a write promptly.
-    pub(super) async fn probe(&self) {
-        if !self.core.recovery.lasts() {
-            return;
+    /// Completes when the recovery is over. Until then a probe goes in the place of each hedge, since a request may
+    /// have met a member that hangs. The built-in connection finds that out by itself.
+    async fn probe_until_recovered(&self, lease: Option<&Lease>) {
+        let begun = Instant::now();
+        let probing = async {
+            loop {
+                // Late renewals show that etcd is slow, and cost it no further request.
+                if let Some(lease) = lease {
+                    lease.until_renewed_within(SILENCE_THRESHOLD).await;
+                }
+                self.requests.acquire_hedge(hedge_delay(begun)).await;
+                self.probe().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.core.recovery.over() => {}
+            never = probing => never,
         }
+    }
+
+    /// Ends the recovery if etcd answers a write promptly.
+    async fn probe(&self) {
         let mut kv = self.requests.kv.clone();
         // In a task, so that the budget learns of a late answer.
         let answer = tokio::spawn(self.requests.call(async move { kv.txn(empty_write()).await }));
