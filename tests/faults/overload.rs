@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{LONG, TestResult, World, on_etcd, secured, soon, until};
+use crate::common::{LONG, TestResult, World, on_etcd, opened, secured, soon, until};
 use futures_util::future::try_join_all;
 use tenure::Session;
 use tenure::etcd_client::{Client, ConnectOptions};
@@ -92,6 +92,30 @@ async fn a_session_whose_lease_has_expired_asks_once_and_waits() -> TestResult {
         until("it has a new lease", async || session.lease_id() != lease).await;
         soon("it holds", session.mutex("name").lock()).await?.unlock().await?;
         Ok(())
+    })
+    .await
+}
+
+/// The late renewals already show that etcd is slow.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_session_with_a_late_lease_sends_no_probes() -> TestResult {
+    on_etcd(async |world: &World| {
+        let detour = world.detour()?;
+        let client = detour.client().await?;
+        let session = opened(|| Session::builder(client.clone()).ttl(Duration::from_secs(10))).await?;
+        let lease = session.lease_id();
+        detour.link.set(Mode::LateAnswers(Duration::from_millis(600)));
+        world.client().lease_revoke(lease).await?;
+        until("it has a new lease", async || session.lease_id() != lease).await;
+
+        let renewals = async || world.metric("grpc_server_msg_received_total", r#"grpc_method="LeaseKeepAlive""#).await;
+        let probes = handled(world, "Txn").await;
+        let enough = renewals().await + 7.0;
+        until("a TTL has passed", async || renewals().await >= enough).await;
+        assert_eq!(handled(world, "Txn").await, probes);
+        detour.link.set(Mode::Pass);
+        Ok(session.close().await?)
     })
     .await
 }

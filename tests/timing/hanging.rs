@@ -81,7 +81,7 @@ async fn sessions_get_new_leases_if_only_the_followers_return_from_a_stall() -> 
         for session in &sessions {
             soon("the lease is lost", session.health().wait_for(|health| matches!(health, Health::Lost(_)))).await?;
         }
-        // Only this session has a read that is overdue.
+        // The late answer to a read makes the member of this session look busy.
         assert!(sessions[0].election("name").leader().await.is_err());
         followers.into_iter().try_for_each(|follower| world.etcd.resume(follower))?;
         let writes = async || timeout(Duration::from_millis(500), client.kv_client().delete("key", None)).await;
