@@ -127,7 +127,7 @@ impl Renewer {
     }
 }
 
-/// Returns the pause before the next hedge of a call that was `begun` then. It grows, in case the whole cluster is slow.
+/// Returns the pause before the next hedge of a call that was `begun` then. It grows, in case all of etcd is slow.
 pub(super) fn hedge_delay(begun: Instant) -> Duration {
     FIRST_HEDGE_DELAY.max(begun.elapsed() / 5)
 }

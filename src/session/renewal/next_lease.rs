@@ -9,7 +9,7 @@ use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
+use futures_util::future::{FutureExt as _, OptionFuture};
 use tokio::time::{Instant, timeout};
 
 use super::grant::{TARGET, WantedLease, hedge_delay};
@@ -135,16 +135,13 @@ impl Renewer {
     }
 
     /// Completes when the recovery is over. Until then a probe goes in the place of each hedge, since a request may
-    /// have met a member that hangs. The built-in connection finds that out by itself.
+    /// have met a member that hangs. A connection that cannot hedge finds that out by itself.
     async fn probe_until_recovered(&self, lease: Option<&Lease>) {
         let begun = Instant::now();
         let probing = async {
             loop {
-                // Late renewals show that etcd is slow, and cost it no further request.
-                if let Some(lease) = lease {
-                    lease.until_renewed_within(SILENCE_THRESHOLD).await;
-                }
-                self.requests.acquire_hedge(hedge_delay(begun)).await;
+                let late = OptionFuture::from(lease.map(|lease| self.while_renewals_are_late(lease)));
+                tokio::join!(late, self.requests.acquire_hedge(hedge_delay(begun)));
                 self.probe().await;
             }
         };
@@ -152,6 +149,18 @@ impl Renewer {
             biased;
             () = self.core.recovery.over() => {}
             never = probing => never,
+        }
+    }
+
+    /// Completes when a renewal is answered promptly, or none at all for a while. Late answers show that etcd is slow,
+    /// as a probe would.
+    async fn while_renewals_are_late(&self, lease: &Lease) {
+        loop {
+            let last = lease.sent();
+            let prompt = timeout(self.core.call_limit, lease.until_renewed_within(SILENCE_THRESHOLD)).await;
+            if prompt.is_ok() || lease.sent() == last {
+                return;
+            }
         }
     }
 
