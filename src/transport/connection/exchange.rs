@@ -108,6 +108,7 @@ impl Exchange {
 
         let is_small = || self.length.load(Relaxed) <= SMALL_BYTES;
         let overtaken = async {
+            let elected = self.health.until_elected();
             sleep(SILENCE_THRESHOLD).await;
             if !self.kind().is_proposal() || !is_small() {
                 return pending().await;
@@ -115,7 +116,7 @@ impl Exchange {
             tokio::select! {
                 biased;
                 () = self.health.until_overtaken() => {}
-                () = self.health.until_elected() => {}
+                () = elected => {}
             }
         };
         self.health.replaced.run_until_cancelled(overtaken).await;

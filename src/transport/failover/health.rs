@@ -89,10 +89,10 @@ impl LinkHealth {
         self.unanswered().forget_pace();
     }
 
-    /// Completes when etcd shows a new leader while the sessions recover. An older write has probably gone to the last
-    /// one, and no health check may come to overtake it: the election makes the member look busy.
-    pub(crate) async fn until_elected(&self) {
-        self.elected.notified().await;
+    /// Completes when etcd shows a new leader after this call, while the sessions recover. An older write has probably
+    /// gone to the last one, and no health check may overtake it: the election makes the member look busy.
+    pub(crate) fn until_elected(&self) -> impl Future<Output = ()> {
+        self.elected.notified()
     }
 
     /// Notes that a message leaves.
