@@ -9,6 +9,7 @@
 //!    the pauses between searches double, which spares an overloaded etcd. The first one is short, because the search
 //!    may have failed just as an election ended.
 //! 4. While the sessions recover, a member that has just answered slowly is *busy*: only a refusal is overdue there.
+//!    Silence does not end that: an overloaded etcd sends no byte for seconds, and the searches would keep it so.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
