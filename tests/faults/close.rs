@@ -256,7 +256,7 @@ fn a_session_that_outlives_its_runtime_is_closed() -> TestResult {
         assert!(matches!(soon("an answer", ticket.granted()).await, Err(Error::Closed)));
         assert!(matches!(soon("an answer", session.mutex("other").lock()).await, Err(Error::Closed)));
         assert!(matches!(soon("an answer", session.mutex("other").try_lock()).await, Err(Error::Closed)));
-        assert_eq!(*session.health().borrow(), Health::Lost(Loss::Closed));
+        equals("the health", Health::Lost(Loss::Closed), async || *session.health().borrow()).await;
         soon("it is closed", session.close()).await?;
         drop((guard, ticket, term, session));
         let session = etcd.session(Duration::from_secs(2)).await?;
