@@ -7,6 +7,7 @@ mod cancel_safety;
 mod close;
 mod crowd;
 mod jeopardy;
+mod late_leases;
 mod limits;
 mod loss;
 mod order;

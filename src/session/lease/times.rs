@@ -27,6 +27,12 @@ pub(crate) fn oldest_renewal_to_begin(ttl: Duration) -> Duration {
     ttl / 2
 }
 
+/// Returns how long after the first request with an id a failed try is repeated with that id. A lost reply then leaves
+/// no second lease. An older id would have too little time left for a slow grant and a slow renewal.
+pub(crate) fn oldest_id_to_retry(ttl: Duration) -> Duration {
+    ttl / 10
+}
+
 /// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy
 /// begins, with time to connect again. If answers are late, more renewals are on their way. Then answers that take half
 /// of the TTL cause no jeopardy.

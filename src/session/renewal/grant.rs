@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Renewer;
 use crate::clock::Moment;
-use crate::error::{CallError, Error, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
+use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
 use crate::session::lease::file::LeaseFile;
-use crate::session::lease::{Lease, random_id};
+use crate::session::lease::{Lease, random_id, times};
 
 /// Users filter by this target.
 pub(super) const TARGET: &str = "tenure::session::renewal";
@@ -30,6 +30,12 @@ pub(super) struct WantedLease {
     since: Moment,
 }
 
+impl WantedLease {
+    pub(super) fn age(&self) -> Duration {
+        Moment::now().since(self.since)
+    }
+}
+
 impl Renewer {
     pub(super) async fn want_lease(&self) -> WantedLease {
         let file = if let Some(dir) = &self.core.lease_dir { dir.create().await } else { None };
@@ -37,27 +43,30 @@ impl Renewer {
         WantedLease { id, file, since: Moment::now() }
     }
 
-    /// Asks for the lease. Its time counts from the sending of the request that has created it.
+    /// Asks for the lease. Its time counts from the first request with its id, so it may have ended when it comes.
+    /// Fails with [`Loss::Expired`] instead of sending the id after its deadline.
     pub(super) async fn grant(&self, wanted: &WantedLease, until: Instant) -> Result<Arc<Lease>> {
         let WantedLease { id, since, .. } = *wanted;
         let asked = self.core.ttl;
         let epoch = self.core.kv.epoch();
         let seconds = i64::try_from(asked.as_secs()).expect("checked by the builder");
         let grant = || {
+            if Moment::now() >= times::deadline(since, asked) {
+                return Err(Loss::Expired.into());
+            }
             let mut client = self.requests.client.lease_client();
-            let sent = Moment::now();
-            async move {
+            Ok(async move {
                 match client.grant(seconds, Some(LeaseGrantOptions::new().with_id(id))).await {
                     // Any earlier try was successful, but its answer was lost. etcd never grants less than we ask for.
-                    Err(error) if is_granted_before(&error) => Ok((asked, since)),
+                    Err(error) if is_granted_before(&error) => Ok(asked),
                     // kine answers so. It can neither renew nor revoke a lease, so nothing may be written there.
                     Ok(granted) if granted.id() != id => Err(tonic::Status::unimplemented(NO_FULL_ETCD).into()),
-                    granted => Ok((Duration::from_secs(u64::try_from(granted?.ttl()).unwrap_or(0)), sent)),
+                    granted => Ok(Duration::from_secs(u64::try_from(granted?.ttl()).unwrap_or(0))),
                 }
-            }
+            })
         };
-        let (ttl, sent) = self.answer(until, grant).await?;
-        Ok(Arc::new(Lease::new(id, ttl, sent, epoch, self.core.revoker())))
+        let ttl = self.answer(until, grant).await?;
+        Ok(Arc::new(Lease::new(id, ttl, since, epoch, self.core.revoker())))
     }
 
     pub(super) async fn put_key(&self, lease: &Lease, until: Instant) -> Result<()> {
@@ -65,7 +74,7 @@ impl Renewer {
         let put = || {
             let core = self.core.clone();
             let kv = self.requests.kv.clone();
-            async move { core.put_session_key(kv, id).await }
+            Ok(async move { core.put_session_key(kv, id).await })
         };
         let revision = self.answer(until, put).await?;
         lease.learn_session_key_revision(revision);
@@ -87,7 +96,7 @@ impl Renewer {
     /// The reply to a call, which is made again, perhaps to another member, if it takes long. The token is refreshed
     /// for the next one where that is what failed it. The answer to each call is waited for, in a task: a connection
     /// ends after some 1,000 answers to requests that were given up, and with it every session on it.
-    async fn answer<T, F>(&self, until: Instant, call: impl Fn() -> F) -> Result<T>
+    async fn answer<T, F>(&self, until: Instant, call: impl Fn() -> Result<F>) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, etcd_client::Error>> + Send + 'static,
@@ -95,7 +104,7 @@ impl Renewer {
         let begun = Instant::now();
         let mut answers = FuturesUnordered::new();
         while Instant::now() < until {
-            answers.push(tokio::spawn(self.requests.call(call())));
+            answers.push(tokio::spawn(self.requests.call(call()?)));
             let task = tokio::select! {
                 biased;
                 task = answers.select_next_some() => task,

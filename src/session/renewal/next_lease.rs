@@ -4,6 +4,7 @@
 //! 2. The recovery ends when etcd answers the session key or a probe promptly, since older requests are probably lost
 //!    then. It also ends with the first hold, with the session, and at the latest [`RECOVERY_TIMEOUT`] after the grant.
 //! 3. A lease that comes late is renewed before the session uses it. A new one would come as late.
+//! 4. If its deadline passes first, or the history is rewound, the session asks for a new id at once.
 
 use std::future::pending;
 use std::pin::pin;
@@ -39,13 +40,17 @@ impl FailedGrants<'_> {
 
     /// Reports why the session has no lease yet, and waits until it may try again, or is closed.
     async fn pause_after(&mut self, error: Error) {
+        // The first has taken a TTL, and neither is a refusal.
+        let needs_pause = !matches!(error, Error::Lost(Loss::Expired | Loss::Rewound));
         self.causes.once(&error, || tracing::warn!(target: TARGET, %error, "no new lease yet"));
         self.core.phase.send_modify(|phase| {
             if let Phase::Between { refusal, .. } = phase {
                 *refusal = error.is_final().then(|| Arc::new(error));
             }
         });
-        self.core.closing.run_until_cancelled(self.core.acquire_retry(&mut self.delays)).await;
+        if needs_pause {
+            self.core.closing.run_until_cancelled(self.core.acquire_retry(&mut self.delays)).await;
+        }
     }
 }
 
@@ -58,14 +63,16 @@ impl Renewer {
         while !core.closing.is_cancelled() {
             let wanted = self.want_lease().await;
             let Some(lease) = self.until_granted(&wanted, &mut failures).await else {
-                core.revoker().try_once(wanted.id);
-                break;
+                // Otherwise etcd is failing. If it has granted the lease, that has no key, and expires.
+                if core.closing.is_cancelled() {
+                    core.revoker().try_once(wanted.id);
+                }
+                continue;
             };
             let mut kept = Kept::new(self, lease.clone());
             let prepared = tokio::select! {
                 biased;
-                () = core.closing.cancelled() => Err(Error::Closed),
-                loss = &mut kept.renewals => Err(loss.into()),
+                loss = kept.until_lost() => Err(loss.into()),
                 prepared = timeout(RECOVERY_TIMEOUT, self.prepare(&lease, &mut failures)) => {
                     prepared.unwrap_or(Err(Error::Unknown))
                 }
@@ -85,10 +92,10 @@ impl Renewer {
         None
     }
 
-    /// Asks for the same lease until etcd has granted it, or the session is closed.
+    /// Asks for the same lease until etcd has granted it, its id is too old, or the session is closed.
     async fn until_granted(&self, wanted: &WantedLease, failures: &mut FailedGrants<'_>) -> Option<Arc<Lease>> {
         let core = &self.core;
-        while !core.closing.is_cancelled() {
+        while !core.closing.is_cancelled() && wanted.age() < times::oldest_id_to_retry(core.ttl) {
             core.recovery.begin();
             let mut granting = pin!(async {
                 tokio::select! {

@@ -246,7 +246,7 @@ impl Renewals<'_> {
         if renewed > lease.sent() {
             lease.renewed(renewed);
         }
-        if !lease.has_begun() {
+        if !core.uses(lease) {
             return;
         }
         if Moment::now() < times::jeopardy(lease.sent(), lease.ttl) {
@@ -264,29 +264,30 @@ impl Renewals<'_> {
                 let requests = Requests::clone(requests);
                 let login = tokio::spawn(async move { requests.reauthenticate().await });
                 if let Ok(Ok(Err(refusal))) = timeout(lease.deadline().remaining() / 3, login).await {
-                    note_refusal(self.requests, lease, &refusal.to_string());
+                    self.note_refusal(&refusal.to_string());
                 }
             }
-            Verdict::Never => note_refusal(requests, lease, &explain(&error)),
+            Verdict::Never => self.note_refusal(&explain(&error)),
             _ => {}
         }
         StreamEnd::Broken { why: explain(&error), renewed }
     }
-}
 
-/// Warns of the first refusal in a row. Another attempt before the deadline may pass: an operator can give the
-/// permission or the password back.
-fn note_refusal(requests: &Requests, lease: &Lease, error: &str) {
-    let left = lease.deadline().remaining();
-    if let Some(transport) = &requests.transport {
-        // Terms end when jeopardy begins, and locks at the deadline. No pause may skip either moment.
-        let until_jeopardy = times::jeopardy(lease.sent(), lease.ttl).since(Moment::now());
-        let until_harm = if until_jeopardy.is_zero() { left } else { until_jeopardy };
-        transport.retry_login_within(until_harm / 2);
-    }
-    let is_first = lease.refused();
-    if is_first && lease.has_begun() {
-        tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), %error, "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
+    /// Warns of the first refusal in a row. Another attempt before the deadline may pass: an operator can give the
+    /// permission or the password back.
+    fn note_refusal(&self, error: &str) {
+        let Self { core, requests, lease, .. } = self;
+        let left = lease.deadline().remaining();
+        if let Some(transport) = &requests.transport {
+            // Terms end when jeopardy begins, and locks at the deadline. No pause may skip either moment.
+            let until_jeopardy = times::jeopardy(lease.sent(), lease.ttl).since(Moment::now());
+            let until_harm = if until_jeopardy.is_zero() { left } else { until_jeopardy };
+            transport.retry_login_within(until_harm / 2);
+        }
+        let is_first = lease.refused();
+        if is_first && core.uses(lease) {
+            tracing::warn!(lease = lease.id, lease_hex = %hex(lease.id), %error, "etcd refuses to renew the lease: all locks are lost in {left:.1?}");
+        }
     }
 }
 
