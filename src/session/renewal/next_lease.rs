@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::grant::{TARGET, WantedLease, hedge_delay};
 use super::{Kept, Renewer};
 use crate::backoff::{self, Delays};
+use crate::client::requests::CallLimit;
 use crate::error::{Error, Loss, Result};
 use crate::session::core::{Core, Phase};
 use crate::session::lease::{Lease, times};
@@ -174,8 +175,10 @@ impl Renewer {
     /// Ends the recovery if etcd answers a write promptly.
     async fn probe(&self) {
         let mut kv = self.requests.kv.clone();
+        // Patient probes would pile up in the queue of a client that cannot connect, in front of the user's requests.
+        let probe = self.requests.call_under(CallLimit::Strict, async move { kv.txn(empty_write()).await });
         // In a task, so that the budget learns of a late answer.
-        let answer = tokio::spawn(self.requests.call(async move { kv.txn(empty_write()).await }));
+        let answer = tokio::spawn(probe);
         if let Ok(Ok(Ok(_))) = timeout(SILENCE_THRESHOLD, answer).await {
             self.core.recovery.end();
         }
