@@ -14,3 +14,4 @@ pub(super) mod request_kind;
 pub(super) mod route_facts;
 pub(super) mod socket;
 pub(super) mod status_class;
+mod tcp_limits;

@@ -5,6 +5,7 @@ mod common;
 
 mod certificates;
 mod conformance;
+mod dead_machines;
 mod dropped;
 mod errors;
 mod failing_members;

@@ -5,15 +5,16 @@ use std::hash::Hash;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc::unbounded_channel;
 
 use crate::cluster::{Cluster, Direction, Fault};
 use crate::figure::Figure;
 use crate::member::Line;
-use crate::world::{Millis, WORLD, count, figures, look, now, peak, sleep, sleep_until, until};
+use crate::world::{Millis, WORLD, count, figures, look, now, peak, sleep, sleep_until, until, within};
 
 /// In the place of a member: an address that leads each connection to any member that listens.
 pub(crate) const BALANCER: usize = 99;
@@ -25,20 +26,21 @@ pub(crate) fn address(replica: usize, member: usize) -> SocketAddr {
     ([127, 0, 1, member as u8], 2_000 + replica as u16).into()
 }
 
-pub(crate) fn dial(at: SocketAddr) -> BoxFuture<'static, io::Result<DuplexStream>> {
+pub(crate) fn dial(at: SocketAddr, user_timeout: Option<Duration>) -> BoxFuture<'static, io::Result<DuplexStream>> {
     let replica = usize::from(at.port() - 2_000);
     let listening: Vec<_> = look(Cluster::all).filter(|member| listens(*member)).collect();
     let named = look(Cluster::all).find(|member| address(replica, *member) == at);
     let member = named.or_else(|| fastrand::choice(listening)).unwrap_or(0);
-    connect(Line { replica, member, id: count(Figure::Syns) }).boxed()
+    connect(Line { replica, member, id: count(Figure::Syns) }, user_timeout).boxed()
 }
 
 fn listens(member: usize) -> bool {
     look(|cluster| !cluster.has(member, &Fault::Killed) && !cluster.has(member, &Fault::Draining))
 }
 
-async fn connect(line: Line) -> io::Result<DuplexStream> {
+async fn connect(line: Line, user_timeout: Option<Duration>) -> io::Result<DuplexStream> {
     let member = line.member;
+    let user_timeout = user_timeout.map(|limit| limit.as_millis() as Millis);
     tracing::debug!("{line} dials");
     get_through(line, &[Direction::ToEtcd, Direction::FromEtcd], 1_000).await;
     sleep(one_way(member, Direction::ToEtcd) + one_way(member, Direction::FromEtcd)).await;
@@ -60,17 +62,40 @@ async fn connect(line: Line) -> io::Result<DuplexStream> {
             biased;
             () = until(|cluster| cluster.has(member, &Fault::Killed) || cluster.has(member, &Fault::Reset)) => false,
             () = until(|cluster| cluster.has(member, &Fault::Forgotten)) => true,
+            Some(()) = OptionFuture::from(user_timeout.map(|limit| until_unacknowledged(line, limit))) => false,
             () = carry(line, Direction::ToEtcd, &mut from_client, to_server) => false,
             () = serving => false,
             () = carry(line, Direction::FromEtcd, &mut from_server, to_client) => false,
         };
         if is_forgotten {
-            let _ = from_client.read_to_end(&mut Vec::new()).await;
+            let mut lost = Vec::new();
+            tokio::select! {
+                biased;
+                _ = from_client.read_to_end(&mut lost) => {}
+                Some(()) = OptionFuture::from(user_timeout.map(sleep)) => {}
+            }
         }
         tracing::debug!("{line} is closed");
         figures().entry(Figure::LeftConnections).and_modify(|open| *open -= 1);
     });
     Ok(client)
+}
+
+/// Completes when the client's kernel gives up. That of a frozen member still acknowledges packets.
+async fn until_unacknowledged(line: Line, limit: Millis) {
+    let black_holes = [
+        Fault::Loss(100),
+        Fault::Cut(line.replica),
+        Fault::Blocked(Direction::ToEtcd),
+        Fault::Blocked(Direction::FromEtcd),
+    ];
+    let is_dead = |cluster: &Cluster| black_holes.iter().any(|fault| cluster.has(line.member, fault));
+    loop {
+        until(is_dead).await;
+        if within(limit, until(|cluster| !is_dead(cluster))).await.is_none() {
+            return;
+        }
+    }
 }
 
 async fn carry(line: Line, direction: Direction, from: &mut ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {

@@ -142,7 +142,7 @@ impl Replica {
                             .http2_keep_alive_interval(Duration::from_secs(5))
                             .keep_alive_timeout(Duration::from_secs(6));
                     }
-                    endpoint.connect_with_connector_lazy(service_fn(move |_| dial(at).map_ok(TokioIo::new)))
+                    endpoint.connect_with_connector_lazy(service_fn(move |_| dial(at, None).map_ok(TokioIo::new)))
                 });
                 let chosen = Arc::new(Mutex::new(BTreeMap::new()));
                 let any = move |request: http::Request<_>| {

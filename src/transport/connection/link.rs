@@ -17,6 +17,7 @@ use super::refusal;
 use super::route_facts::RouteFacts;
 use super::socket::{self, BatchedSocket};
 use super::status_class::{StatusClass, translate};
+use super::tcp_limits::TcpLimits;
 use crate::error::NO_PORT;
 use crate::sync::lock;
 use crate::transport::failover::health::LinkHealth;
@@ -46,7 +47,7 @@ impl Link {
         facts: &Arc<RouteFacts>,
     ) -> Result<Self, Status> {
         let health = Arc::new(LinkHealth::new(facts.clone()));
-        let keepalive = endpoint.get_tcp_keepalive();
+        let tcp_limits = TcpLimits { keepalive: endpoint.get_tcp_keepalive(), pings: limits.pings };
         let connecting = health.clone();
         let mut is_first = true;
         let connector = service_fn(move |_: Uri| {
@@ -58,7 +59,7 @@ impl Link {
                     health.end();
                     return Err(io::Error::from(io::ErrorKind::NotConnected).into());
                 }
-                let io = socket::connect(at, keepalive).await?;
+                let io = socket::connect(at, tcp_limits).await?;
                 Ok::<_, BoxError>(TokioIo::new(BatchedSocket::new(io, limits.pings, health)))
             }
         });

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::io::DuplexStream;
@@ -10,17 +11,19 @@ use tokio::task::JoinHandle;
 use tokio_util::either::Either;
 use tower::BoxError;
 
-pub(crate) type Dialler = fn(SocketAddr) -> BoxFuture<'static, io::Result<DuplexStream>>;
+/// Gets the address, and the socket's `TCP_USER_TIMEOUT`.
+pub(crate) type Dialler = fn(SocketAddr, Option<Duration>) -> BoxFuture<'static, io::Result<DuplexStream>>;
 
 pub(crate) static DIALLER: OnceLock<Dialler> = OnceLock::new();
 
 pub(crate) async fn instead_of<Io>(
     tcp: impl Future<Output = Result<Io, BoxError>>,
     at: SocketAddr,
+    user_timeout: Option<Duration>,
 ) -> Result<Either<Io, DuplexStream>, BoxError> {
     match DIALLER.get() {
         None => tcp.await.map(Either::Left),
-        Some(dial) => Ok(Either::Right(dial(at).await?)),
+        Some(dial) => Ok(Either::Right(dial(at, user_timeout).await?)),
     }
 }
 

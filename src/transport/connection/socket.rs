@@ -6,17 +6,16 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 use tokio::time::{sleep, timeout};
 use tower::{BoxError, ServiceExt as _, service_fn};
 
 use super::pings::{PingTimer, PingTimes};
+use super::tcp_limits::TcpLimits;
 use crate::transport::failover::health::LinkHealth;
 use crate::transport::times::RETRY_INTERVAL;
 
@@ -24,17 +23,18 @@ use crate::transport::times::RETRY_INTERVAL;
 /// socket does that more often.
 pub(crate) async fn connect(
     at: SocketAddr,
-    keepalive: Option<Duration>,
+    limits: TcpLimits,
 ) -> Result<impl AsyncRead + AsyncWrite + Unpin, BoxError> {
     let connect = || {
         let mut tcp =
             HttpConnector::new_with_resolver(service_fn(move |_| ready(Ok::<_, io::Error>([at].into_iter()))));
         tcp.set_nodelay(true);
-        tcp.set_keepalive(keepalive);
+        limits.set_keepalive(&mut tcp);
         // Without a port, that of the address counts.
-        let io = tcp.oneshot(Uri::from_static("http://member")).map_ok(TokioIo::into_inner).err_into::<BoxError>();
+        let io = tcp.oneshot(Uri::from_static("http://member")).err_into::<BoxError>();
+        let io = io.map_ok(move |io| limits.with_user_timeout(io.into_inner()));
         #[cfg(feature = "_simulation")]
-        let io = super::pipes::instead_of(io, at);
+        let io = super::pipes::instead_of(io, at, limits.user_timeout());
         io.boxed()
     };
     let again = async {
