@@ -152,8 +152,7 @@ impl JobRecords {
     /// Grants a lease, and returns the Raft term in which etcd has answered.
     pub(super) async fn grant(&self, lease: i64, keep: Duration) -> Result<u64> {
         let core = &self.core;
-        let seconds = keep.as_secs().saturating_add(u64::from(keep.subsec_nanos() > 0));
-        let ttl = seconds.clamp(1, MAX_TTL).cast_signed();
+        let ttl = lease_ttl(keep).as_secs().cast_signed();
         core.retry(|| async {
             // The id is of our own choice, so that a grant that was not heard of is not repeated.
             let options = LeaseGrantOptions::new().with_id(lease);
@@ -174,6 +173,12 @@ impl JobRecords {
     pub(super) async fn revoke(&self, lease: i64) {
         let _ = timeout(self.core.call_limit, self.core.revoke(lease)).await;
     }
+}
+
+/// Returns the TTL of a lease that has to last for `keep`.
+pub(super) fn lease_ttl(keep: Duration) -> Duration {
+    let seconds = keep.as_secs().saturating_add(u64::from(keep.subsec_nanos() > 0));
+    Duration::from_secs(seconds.clamp(1, MAX_TTL))
 }
 
 fn term_of(header: Option<&ResponseHeader>) -> u64 {

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use super::expiry::{RecordValue, Retention};
-use super::records::JobRecords;
+use super::records::{JobRecords, lease_ttl};
 use super::status::JobTry;
 use super::times::Window;
 use crate::backoff;
@@ -110,16 +110,17 @@ impl Slot {
         let written = self.guard.run(async {
             let mut keep = self.keep;
             loop {
-                let term = self.records.grant(record.lease, keep).await?;
-                let kept = Retention { until: self.records.now().plus(keep), lease: record.lease, term };
-                match self.put(key, kept).await {
-                    // The lease of the record has expired during an outage, or is too short for a slow etcd.
-                    Err(error) if error.lacks_lease() => {
-                        record.lease = random_id();
-                        keep = keep.saturating_add(core.call_limit);
+                // An id that may have expired is not asked for again: etcd may grant it, and then revoke it.
+                if let Ok(term) = timeout(lease_ttl(keep), self.records.grant(record.lease, keep)).await {
+                    let kept = Retention { until: self.records.now().plus(keep), lease: record.lease, term: term? };
+                    match self.put(key, kept).await {
+                        Err(error) if error.lacks_lease() => {}
+                        written => break written,
                     }
-                    written => break written,
                 }
+                // The lease of the record has expired during an outage, or is too short for a slow etcd.
+                record.lease = random_id();
+                keep = keep.saturating_add(core.call_limit);
             }
         });
         written.await.unwrap_or_else(|loss| Err(loss.into()))?;

@@ -90,6 +90,26 @@ async fn a_record_that_etcd_has_written_stays_although_its_writer_gives_up() -> 
     Ok(())
 }
 
+/// etcd may still have the id on a list of expired leases. The test sends that late revocation.
+#[tokio::test(start_paused = true)]
+async fn a_record_is_not_put_on_a_lease_id_that_has_expired() -> TestResult {
+    let (etcd, one, other) = replicas().await?;
+    let client = etcd.client().await?;
+    let slot = one.once("job").keep(2 * SECOND).claim("slot").await?.ok_or("it has run")?;
+    let before = client.clone().leases().await?;
+    let lose_the_grants_reply = async {
+        sleep(LATENCY * 3 / 2).await;
+        tokio::join!(stall(&etcd, &one, 6 * SECOND), async { client.clone().leases().await }).1
+    };
+    let (done, meanwhile) = tokio::join!(slot.done(), lose_the_grants_reply);
+    done?;
+
+    let is_new = |id: &i64| before.leases().iter().all(|lease| lease.id() != *id);
+    etcd.expire(meanwhile?.leases().iter().map(|lease| lease.id()).find(is_new).ok_or("nothing was granted")?);
+    assert!(other.once("job").claim("slot").await?.is_none(), "the slot runs again");
+    Ok(())
+}
+
 /// By then, the record of another replica's run could have expired.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_has_stalled_begins_no_slot_that_is_long_over() -> TestResult {
