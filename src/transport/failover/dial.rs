@@ -57,7 +57,7 @@ impl<'a> Dials<'a> {
     }
 
     /// Returns the link in use when its member has served the overdue kinds.
-    pub(crate) async fn recover(&self, old: &Link) -> Result<Link, Status> {
+    pub(crate) async fn recheck(&self, old: &Link) -> Result<Link, Status> {
         // The read comes first, because it waits for an election. A write or a renewal would be lost with the last
         // leader.
         self.check(old, &[RequestKind::Read]).await?;

@@ -75,10 +75,10 @@ struct Search<'a> {
 /// Searches among the `given` endpoints. `old` is the link in use so far.
 pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Link>) -> Result<Link, Status> {
     let dials = &Dials::new(route, old);
-    let recovery = dials.in_use().map(|old| dials.recover(old).shared());
+    let recheck = dials.in_use().map(|old| dials.recheck(old).shared());
     // One late answer is no reason to read settings and names again.
-    if let Some(recovery) = recovery.clone()
-        && let Ok(Ok(old)) = timeout(HEAD_START, recovery).await
+    if let Some(recheck) = recheck.clone()
+        && let Ok(Ok(old)) = timeout(HEAD_START, recheck).await
     {
         return Ok(old);
     }
@@ -91,7 +91,7 @@ pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
         names: FuturesUnordered::new(),
         candidates: Vec::new(),
         dialled: VecDeque::new(),
-        first_attempts: recovery.map(FutureExt::boxed).into_iter().collect(),
+        first_attempts: recheck.map(FutureExt::boxed).into_iter().collect(),
         redials: Attempts::new(),
         errors: Vec::new(),
     };
