@@ -6,9 +6,11 @@ use std::time::Duration;
 use etcd_client::{self, LeaseGrantOptions};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use super::Renewer;
+use crate::client::kv::Epoch;
 use crate::clock::Moment;
 use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
 use crate::session::lease::file::LeaseFile;
@@ -28,11 +30,19 @@ pub(super) struct WantedLease {
     file: Option<LeaseFile>,
     /// No try was sent earlier.
     since: Moment,
+    epoch: Epoch,
 }
 
 impl WantedLease {
     pub(super) fn age(&self) -> Duration {
         Moment::now().since(self.since)
+    }
+
+    /// Removes its file, on a thread that may wait for the disk.
+    pub(super) fn give_up(self) {
+        if let Some(file) = self.file {
+            spawn_blocking(move || drop(file));
+        }
     }
 }
 
@@ -40,7 +50,7 @@ impl Renewer {
     pub(super) async fn want_lease(&self) -> WantedLease {
         let file = if let Some(dir) = &self.core.lease_dir { dir.create().await } else { None };
         let id = file.as_ref().map_or_else(random_id, |file| file.lease);
-        WantedLease { id, file, since: Moment::now() }
+        WantedLease { id, file, since: Moment::now(), epoch: self.core.kv.epoch() }
     }
 
     /// Asks for the lease. Its time counts from the first request with its id, so it may have ended when it comes.
@@ -48,7 +58,6 @@ impl Renewer {
     pub(super) async fn grant(&self, wanted: &WantedLease, until: Instant) -> Result<Arc<Lease>> {
         let WantedLease { id, since, .. } = *wanted;
         let asked = self.core.ttl;
-        let epoch = self.core.kv.epoch();
         let seconds = i64::try_from(asked.as_secs()).expect("checked by the builder");
         let grant = || {
             if Moment::now() >= times::deadline(since, asked) {
@@ -60,13 +69,15 @@ impl Renewer {
                     // Any earlier try was successful, but its answer was lost. etcd never grants less than we ask for.
                     Err(error) if is_granted_before(&error) => Ok(asked),
                     // kine answers so. It can neither renew nor revoke a lease, so nothing may be written there.
-                    Ok(granted) if granted.id() != id => Err(tonic::Status::unimplemented(NO_FULL_ETCD).into()),
-                    granted => Ok(Duration::from_secs(u64::try_from(granted?.ttl()).unwrap_or(0))),
+                    Ok(granted) if granted.id() != id || granted.ttl() <= 0 => {
+                        Err(tonic::Status::unimplemented(NO_FULL_ETCD).into())
+                    }
+                    granted => Ok(Duration::from_secs(granted?.ttl().cast_unsigned())),
                 }
             })
         };
         let ttl = self.answer(until, grant).await?;
-        Ok(Arc::new(Lease::new(id, ttl, since, epoch, self.core.revoker())))
+        Ok(Arc::new(Lease::new(id, ttl, since, wanted.epoch.clone(), self.core.revoker())))
     }
 
     pub(super) async fn put_key(&self, lease: &Lease, until: Instant) -> Result<()> {

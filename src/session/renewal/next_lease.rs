@@ -64,10 +64,12 @@ impl Renewer {
         while !core.closing.is_cancelled() {
             let wanted = self.want_lease().await;
             let Some(lease) = self.until_granted(&wanted, &mut failures).await else {
-                // Otherwise etcd is failing. If it has granted the lease, that has no key, and expires.
                 if core.closing.is_cancelled() {
                     core.revoker().try_once(wanted.id);
+                    break;
                 }
+                // etcd is failing. If it has granted the lease, that has no key, and expires.
+                wanted.give_up();
                 continue;
             };
             let mut kept = Kept::new(self, lease.clone());
@@ -86,6 +88,7 @@ impl Renewer {
             lease.end(Loss::Expired);
             lease.revoke_when_unused();
             if !core.closing.is_cancelled() {
+                wanted.give_up();
                 failures.pause_after(error).await;
             }
         }
