@@ -33,6 +33,8 @@ pub(crate) struct FakeLease {
 pub(crate) struct Leases {
     all: BTreeMap<i64, FakeLease>,
     last_id: i64,
+    /// No scan ends a lease. The network simulation revokes expired leases itself.
+    pub(super) keeps_expired: bool,
 }
 
 /// What a renewal comes to.
@@ -101,6 +103,7 @@ impl Leases {
     pub(crate) fn renew(&mut self, id: i64, now: Time) -> Renewal {
         match self.all.get_mut(&id).filter(|lease| lease.ended.is_none()) {
             None => Renewal::NotFound,
+            Some(lease) if lease.expires <= now && self.keeps_expired => Renewal::Pending(now + EXPIRY_SCAN_INTERVAL),
             Some(lease) if lease.expires <= now => Renewal::Pending(lease.due()),
             Some(lease) => {
                 lease.refresh(now);
@@ -123,7 +126,15 @@ impl Leases {
 
     /// The lease that etcd will revoke next, and when.
     pub(crate) fn next_due(&self) -> Option<(Time, i64)> {
+        if self.keeps_expired {
+            return None;
+        }
         self.living().map(|(id, lease)| (lease.due(), id)).min()
+    }
+
+    /// The leases that have expired and are not revoked yet, each with the time of its expiry.
+    pub(super) fn expired(&self, now: Time) -> Vec<(i64, Time)> {
+        self.living().map(|(id, lease)| (id, lease.expires)).filter(|(_, expires)| *expires <= now).collect()
     }
 
     /// A new leader gives every lease its full TTL, and more.

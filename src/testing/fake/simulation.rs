@@ -32,6 +32,30 @@ impl FakeEtcd {
         self.server.change_network(|network| network.keeps_dropped = true);
     }
 
+    /// Keeps each expired lease until somebody revokes it.
+    #[doc(hidden)]
+    pub fn keep_expired_leases(&self) {
+        self.server.with(|model, _| model.leases.keeps_expired = true);
+    }
+
+    /// Returns the expired leases that are not revoked yet, each with the time from the server's start to its expiry.
+    #[doc(hidden)]
+    pub fn expired_leases(&self) -> Vec<(i64, Duration)> {
+        self.server.with(|model, now| model.leases.expired(now))
+    }
+
+    /// Grants a lease without a request.
+    ///
+    /// # Panics
+    ///
+    /// If the id is in use, or the TTL is too long.
+    #[doc(hidden)]
+    pub fn grant_lease(&self, lease: i64, ttl: Duration) {
+        let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
+        let granted = self.server.with(|model, now| model.leases.grant(lease, seconds, now, model.store.revision));
+        granted.expect("the id is free, and the TTL is valid");
+    }
+
     /// Gives every lease its full TTL again, as a new leader does.
     #[doc(hidden)]
     pub fn extend_leases(&self) {
