@@ -41,6 +41,8 @@ pub(crate) enum Fault {
     Sick { kinds: Vec<Kind>, refuses: bool },
     /// Each request takes a time from this range. Renewals and watches do not wait for a disk.
     Slow { least: Millis, most: Millis },
+    /// To revoke an expired lease takes so long, since etcd syncs its disk twice for each.
+    SlowRevocations(Millis),
     /// A round trip from a client takes a time from this range.
     Latency { least: Millis, most: Millis },
     /// Packets in one direction take so much longer.
@@ -159,6 +161,13 @@ impl Cluster {
                 member.follows = None;
             }
         }
+    }
+
+    /// Lets the next member lead, as `etcdctl move-leader` does. Call it in [`change`].
+    pub(crate) fn move_leader(&mut self) {
+        self.leader = self.leader.map(|leader| (leader + 1) % self.members.len());
+        self.term += 1;
+        WORLD.etcd.extend_leases();
     }
 
     /// Draws the conclusions from the faults and the time.

@@ -5,6 +5,7 @@ use crate::cluster::Fault::{self, *};
 use crate::cluster::{Kind, MEMBERS};
 use crate::figure::Figure::*;
 use crate::plan::{Load, Plan, Route, Unlucky};
+use crate::revival::Revival;
 use crate::simulate;
 use crate::world::Millis;
 
@@ -788,4 +789,24 @@ fn lost_leases() {
             fault => plan.fault(ALL, lasts, fault),
         };
     });
+}
+
+/// A lease expires before its session hears of the grant, and etcd revokes its id much later.
+fn revokes_late(plan: &mut Plan, revival: Revival) {
+    plan.replicas = 2;
+    plan.service.load = Load::Idle;
+    plan.deploys_after = None;
+    plan.revival = Some(revival);
+}
+
+/// A session must not ask for an id again that may have expired: etcd can have it on a second list.
+#[test]
+fn revoked_twice() {
+    simulate(|plan| revokes_late(plan.any_size(), Revival::SecondGrant));
+}
+
+/// A session must not use a lease that may have expired, even if a new leader of etcd renews it.
+#[test]
+fn revoked_by_former_leader() {
+    simulate(|plan| revokes_late(plan, Revival::NewLeader));
 }

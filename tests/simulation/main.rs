@@ -15,6 +15,7 @@
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 mod cluster;
+mod expiry;
 mod families;
 mod figure;
 mod grpc;
@@ -22,6 +23,7 @@ mod member;
 mod net;
 mod plan;
 mod replica;
+mod revival;
 mod run;
 mod system;
 mod truth;

@@ -27,7 +27,10 @@ use crate::truth;
 use crate::world::{Millis, WORLD, count, look, now, sleep, sleep_some, until, within};
 
 /// etcd's own limit for a request.
-const REQUEST_TIMEOUT: Millis = 7_000;
+pub(crate) const REQUEST_TIMEOUT: Millis = 7_000;
+
+/// A renewal that waits for the revocation of its lease checks this often.
+const REVOCATION_POLL_INTERVAL: Millis = 5;
 
 /// After this time, a caller may have given up, and the same request is no copy any more.
 const COPY_THRESHOLD: Millis = 4_000;
@@ -185,6 +188,7 @@ impl Line {
             "MemberList" => Ok(self.member_list()),
             "Txn" if message.len() == 5 => ask_store(path, Body::new(Full::new(message))).await?.next().await,
             "Authenticate" => self.log_in().await,
+            "LeaseGrant" => self.grant(path, message).await,
             "LeaseTimeToLive" if self.has(&Fault::Demoted) => {
                 let header = Some(PbResponseHeader::default());
                 Ok(encode(&PbLeaseTimeToLiveResponse { header, ttl: 9_223_372_036, ..Default::default() }))
@@ -199,15 +203,37 @@ impl Line {
         look(|cluster| cluster.has(self.member, fault))
     }
 
+    async fn grant(self, path: &str, message: Bytes) -> Result<Bytes, Status> {
+        let reply = self.call(Kind::Write, path, message).await?;
+        WORLD.last_grant.send_replace(Some(decode::<PbLeaseGrantResponse>(&reply).id));
+        Ok(reply)
+    }
+
     async fn renew(self, path: &str, message: Bytes) -> Result<Bytes, Status> {
         // Afterwards, a deadline that is too late would be right.
         truth::check_session(self.replica);
-        if !self.has(&Fault::Unrenewed) {
-            return self.call(Kind::Renewal, path, message).await;
-        }
         let PbLeaseKeepAliveRequest { id } = decode(&message);
+        if !self.has(&Fault::Unrenewed) {
+            self.admit_renewal(id).await?;
+            return ask_store(path, Body::new(Full::new(message))).await?.next().await;
+        }
         let ttl = WORLD.etcd.time_to_live(id).as_secs() as i64;
         Ok(encode(&PbLeaseKeepAliveResponse { header: Some(PbResponseHeader::default()), id, ttl }))
+    }
+
+    /// The renewal of an expired lease waits until the lease is revoked, or a new leader has given it a new TTL. A
+    /// follower waits only for a limited time.
+    async fn admit_renewal(self, lease: i64) -> Result<(), Status> {
+        self.admit(Kind::Renewal).await?;
+        let limit = now() + REQUEST_TIMEOUT;
+        while WORLD.etcd.expired_leases().iter().any(|(expired, _)| *expired == lease) {
+            if now() >= limit && look(|cluster| cluster.leader != Some(self.member)) {
+                return Err(unavailable("request timed out"));
+            }
+            sleep(REVOCATION_POLL_INTERVAL).await;
+            self.admit(Kind::Renewal).await?;
+        }
+        Ok(())
     }
 
     /// A token is the time of its login.
@@ -272,6 +298,7 @@ impl Line {
         }
         self.load().await;
         WORLD.passwords[self.member].work(0).await;
+        WORLD.revocations.until_applied().await;
         let slow = |fault: &Fault| if let Fault::Slow { least, most } = *fault { Some(least..=most) } else { None };
         sleep_some(look(|cluster| cluster.find(self.member, slow)).unwrap_or(0..=3)).await;
         Ok(())

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Fault, MEMBERS};
 use crate::figure::Figure::{self, *};
+use crate::revival::Revival;
 use crate::world::Millis;
 
 /// These figures are 0 whatever happens.
@@ -111,6 +112,8 @@ pub(crate) struct Plan {
     /// So long after the beginning of some fault, the leader shuts down, and a new process starts in its place.
     pub(crate) deploys_after: Option<Millis>,
     pub(crate) events: Vec<Event>,
+    /// Further faults, which begin at the time `at`, and follow what the replicas do.
+    pub(crate) revival: Option<Revival>,
     /// When the faults begin that are added from now on.
     pub(crate) at: Millis,
     /// The largest value that each of these figures may have.
@@ -136,6 +139,7 @@ impl Plan {
             replicas: 3,
             deploys_after: fastrand::bool().then(|| fastrand::u64(..10_000) >> fastrand::u8(..4)),
             events: Vec::new(),
+            revival: None,
             at: fastrand::u64(4_000..12_000),
             bounds: NEVER.map(|figure| (figure, 0)).into(),
             usual_bounds: BTreeMap::new(),

@@ -21,10 +21,15 @@ const RECOVERY: Millis = 25_000;
 /// A fleet is back if all is well for so long.
 const STEADY: Millis = 15_000;
 
+/// The steps of a revival take about half of this time.
+const REVIVAL_TIMEOUT: Millis = 120_000;
+
 pub(crate) async fn run(plan: &Plan) {
     FakeEtcd::dial_with(crate::net::dial);
     change(|cluster| *cluster = Cluster::new(plan.members, plan.round_trip));
     tokio::spawn(tick());
+    WORLD.etcd.keep_expired_leases();
+    tokio::spawn(crate::expiry::scan());
     let mut store = WORLD.etcd.client().await.unwrap();
     let tasks = || Handle::current().metrics().num_alive_tasks() as u64;
     let own_tasks = tasks();
@@ -47,10 +52,15 @@ pub(crate) async fn run(plan: &Plan) {
         replicas[leader].0.stop.cancel();
         replicas.push(start(replicas.len()));
     };
+    let reviving = async {
+        let Some(revival) = plan.revival else { return };
+        sleep_until(plan.at).await;
+        within(REVIVAL_TIMEOUT, revival.inflict(plan.service.ttl)).await.expect("a step of the revival never came");
+    };
     let watching = tokio::spawn(measure_waits(plan.service.load));
     let coming_back = plan.bounds.contains_key(&Figure::Comeback).then(|| tokio::spawn(measure_comeback(plan.at)));
     let changing = tokio::spawn(truth::change_watched_key(store.clone()));
-    tokio::join!(deploying, join_all(plan.events.iter().map(inflict)));
+    tokio::join!(deploying, reviving, join_all(plan.events.iter().map(inflict)));
     // An overload lasts until its backlog is worked off.
     WORLD.capacity.work(0).await;
     sleep(RECOVERY).await;

@@ -1,7 +1,8 @@
 //! Compares what the replicas believe with what the store knows. A wrong belief rarely gives two holders, but it always
 //! shows here.
 //!
-//! 1. No deadline is later than the earliest moment at which etcd could expire the lease.
+//! 1. No deadline is later than the earliest moment at which etcd could expire the lease. If its id is on a list of
+//!    expired leases, that moment is now.
 //! 2. A fenced write is applied at most once, and only under its hold. `Ok` means applied. An error other than
 //!    `Unknown` means not applied.
 //! 3. A watch of the user's gets what is written to its key, or ends.
@@ -63,8 +64,9 @@ pub(crate) async fn check_guard_during(guard: &Guard, ttl: Millis, work: impl Fu
 }
 
 fn check_deadline(lease: i64, remaining: Duration, ttl: Millis) {
+    let left = if WORLD.revocations.listings(lease) == 0 { WORLD.etcd.time_to_live(lease) } else { Duration::ZERO };
     // etcd's clock may be 2 % faster than the replica's.
-    let certain = WORLD.etcd.time_to_live(lease).saturating_sub(Duration::from_millis(ttl / 50));
+    let certain = left.saturating_sub(Duration::from_millis(ttl / 50));
     peak(Figure::LateDeadline, remaining.saturating_sub(certain).as_micros() as u64);
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::cluster::{Cluster, MEMBERS};
+use crate::expiry::Revocations;
 use crate::figure::Figure;
 
 /// All times are milliseconds.
@@ -30,6 +31,9 @@ pub(crate) struct World {
     pub(crate) capacity: Processor,
     /// When each request of each replica arrived that has no reply yet.
     pub(crate) in_progress: Mutex<BTreeMap<(usize, Bytes), Millis>>,
+    pub(crate) revocations: Revocations,
+    /// The lease that etcd has last granted to a replica.
+    pub(crate) last_grant: watch::Sender<Option<i64>>,
     figures: Mutex<BTreeMap<Figure, u64>>,
     begun: Instant,
 }
@@ -41,6 +45,8 @@ pub(crate) static WORLD: LazyLock<World> = LazyLock::new(|| World {
     passwords: Default::default(),
     capacity: Processor::default(),
     in_progress: Mutex::default(),
+    revocations: Revocations::default(),
+    last_grant: watch::Sender::default(),
     figures: Mutex::default(),
     begun: Instant::now(),
 });
