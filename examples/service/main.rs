@@ -119,7 +119,8 @@ async fn ready(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
 /// Needs no state of the work. A handler that does must answer 503 until that state has the token of `term`, because a
 /// term begins before its work has loaded anything. The guide's page on elections has such a handler.
 async fn leader(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
-    if let Some(term) = replica.election.term().filter(|term| term.is_valid()) {
+    // Only `term()` checks the clock. After a freeze, `role` can still say `Leading`.
+    if let Some(term) = replica.election.term() {
         let token = term.token().to_string();
         let certain = term.deadline().remaining().as_secs_f64();
         let leader = json!({ "leader": replica.address, "token": token, "certain_for_seconds": certain });

@@ -9,10 +9,11 @@ use std::time::Duration;
 use crate::common::soon;
 use anyhow::Result;
 use block_macro::block;
+use futures_util::FutureExt as _;
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, FencingToken, Leadership, Loss, Session};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, advance, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const TTL: Duration = Duration::from_secs(10);
@@ -45,6 +46,8 @@ const OUTAGES: [[fn(&FakeEtcd); 2]; 2] = [[FakeEtcd::freeze, FakeEtcd::resume], 
 async fn reindex() -> Result<()> {
     Ok(())
 }
+
+fn answer_503() {}
 
 #[expect(dead_code, reason = "they name hosts and directories of the reader, or change the whole process")]
 async fn these_are_only_compiled(endpoints: &str, shutdown: CancellationToken) -> Result<()> {
@@ -457,6 +460,34 @@ async fn a_leader_serves_only_the_state_that_its_term_has_loaded() -> Result<()>
     }
     shutdown.cancel();
     Ok(running.await??)
+}
+
+/// When a process wakes up, a request can run before the task that updates `role`. Another replica may lead by then,
+/// and fencing stops no read.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_wakes_from_a_freeze_does_not_serve() -> Result<()> {
+    let election = FakeEtcd::new().session(TTL).await?.election("scheduler");
+    let own_address = "here";
+    tokio::spawn(election.clone().run(own_address, CancellationToken::new(), |_| pending()));
+    let seen = election.role();
+    until(|| matches!(*seen.borrow(), tenure::Role::Leading(_))).await;
+    let token = election.term().expect("it leads").token();
+    let (_publish, loaded) = watch::channel(Some((token, Arc::new(()))));
+    let request = async || {
+        let mut is_served = false;
+        let mut handle = async |_, _| is_served = true;
+        let forward_to = async |_: &[u8]| panic!("no other leader is known");
+        block!(elections, 5);
+        is_served
+    };
+    assert!(request().await);
+
+    // The first poll moves the clock. An `await` would also let the other tasks run.
+    let _ = advance(2 * TTL).now_or_never();
+    assert!(election.term().is_none(), "the clock has not moved");
+    assert_eq!(*seen.borrow(), tenure::Role::Leading(token), "a task has run during the freeze");
+    assert!(!request().await, "a former leader serves from its old state");
+    Ok(())
 }
 
 /// The key of a leader that has crashed leads until its lease expires. The restarted replica has a new session, and
