@@ -6,6 +6,8 @@
 //! ```
 
 mod common;
+#[path = "common/log.rs"]
+mod log;
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -13,17 +15,13 @@ use std::time::Duration;
 
 use tenure::{ScheduledSlot, SessionBuilder};
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 const PERIOD: Duration = Duration::from_millis(500);
 const REPORTS: usize = 4;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // Unlike `fmt::init()`, this subscriber does not panic on a full disk.
-    let filter: Targets = std::env::var("RUST_LOG").unwrap_or("info".into()).parse()?;
-    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
-
+    log::init();
     let etcd = common::etcd().await?;
     let shutdown = &CancellationToken::new();
     let has_failed = &Cell::new(false);
@@ -33,7 +31,7 @@ async fn main() -> anyhow::Result<()> {
         let session = SessionBuilder::connect(&etcd.endpoints).identity(name).open().await?;
         let report = |slot: Arc<ScheduledSlot>| async move {
             anyhow::ensure!(has_failed.replace(true), "{name} cannot reach the mail server");
-            println!("{name} sends the report of {}", humantime::format_rfc3339_millis(slot.due()));
+            tracing::info!("{name} sends the report of {}", humantime::format_rfc3339_millis(slot.due()));
             sent.borrow_mut().push(slot.due());
             if sent.borrow().len() == REPORTS {
                 shutdown.cancel();

@@ -13,6 +13,8 @@
 //! Without `ETCD_ENDPOINTS`, the example starts an etcd of its own and leads alone.
 
 mod common;
+#[path = "common/log.rs"]
+mod log;
 
 use std::env;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use tenure::{Leadership, SessionBuilder};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    log::init();
     let shutdown = common::shutdown()?;
     let etcd = common::etcd().await?;
     let name = env::args().nth(1).unwrap_or_else(|| format!("api-{}", std::process::id()));
@@ -30,12 +33,12 @@ async fn main() -> anyhow::Result<()> {
 
     // `run` campaigns, leads, and campaigns again, until Ctrl-C or SIGTERM. When a term is about to end, `ending`
     // fires. The work then has two seconds to finish, and only after that the next replica leads.
-    println!("{name} is a candidate; Ctrl-C to stop");
+    tracing::info!("{name} is a candidate; Ctrl-C to stop");
     let election = session.election("examples/leader").grace(Duration::from_secs(2));
     let ran = election.run(name.as_str(), shutdown, lead).await;
 
     let closed = session.close().await;
-    println!("{name} has left");
+    tracing::info!("{name} has left");
     Ok(ran.and(closed)?)
 }
 
@@ -44,14 +47,14 @@ struct Leading;
 
 impl Drop for Leading {
     fn drop(&mut self) {
-        println!("no longer leading");
+        tracing::info!("no longer leading");
     }
 }
 
 /// The work of one term.
 async fn lead(term: Arc<Leadership>) {
     let _leading = Leading;
-    println!("leading with token {}", term.token());
+    tracing::info!("leading with token {}", term.token());
     let ending = term.ending();
     let mut rounds = tokio::time::interval(Duration::from_secs(1));
     for round in 1.. {
@@ -64,8 +67,8 @@ async fn lead(term: Arc<Leadership>) {
         let with_lease = PutOptions::new().with_lease(term.lease());
         let report = TxnOp::put("examples/report", format!("{} in round {round}", term.token()), Some(with_lease));
         match term.txn(Txn::new().and_then([report])).await {
-            Ok(_) => println!("round {round}"),
-            Err(error) => println!("round {round} failed: {error}"),
+            Ok(_) => tracing::info!("round {round}"),
+            Err(error) => tracing::warn!("round {round} failed: {error}"),
         }
     }
 }

@@ -15,10 +15,7 @@ use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // Prints the errors of `report`. Unlike `fmt::init()`, this subscriber does not panic on a full disk.
-    let filter: Targets = std::env::var("RUST_LOG").unwrap_or("info".into()).parse()?;
-    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
-
+    init_log(); // the schedule logs the errors of `report`
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = tenure::Session::connect(endpoints).await?;
     let day = Duration::from_secs(24 * 60 * 60);
@@ -28,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn report(slot: Arc<ScheduledSlot>) -> anyhow::Result<()> {
-    println!("sending the report of {}, fenced by {}", slot.id(), slot.token());
+    tracing::info!("sending the report of {}, fenced by {}", slot.id(), slot.token());
     Ok(())
 }
 
@@ -41,4 +38,14 @@ fn shutdown() -> std::io::Result<CancellationToken> {
         tokio::spawn(async move { signal.recv().await.map(|()| shutdown.cancel()) });
     }
     Ok(shutdown)
+}
+
+/// Logs to stdout. Unlike `println!` and `fmt::init()`, this subscriber does not panic on a full disk.
+fn init_log() {
+    let parsed = std::env::var("RUST_LOG").unwrap_or("info".into()).parse::<Targets>();
+    let filter = parsed.as_ref().cloned().unwrap_or(Targets::new().with_default(tracing::Level::INFO));
+    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
+    if let Err(error) = parsed {
+        tracing::warn!(%error, "RUST_LOG is invalid, so the level is info");
+    }
 }

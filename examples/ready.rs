@@ -17,10 +17,7 @@ use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // Unlike `fmt::init()`, this subscriber does not panic on a full disk.
-    let filter: Targets = std::env::var("RUST_LOG").unwrap_or("info".into()).parse()?;
-    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
-
+    init_log();
     let listener = TcpListener::bind(std::env::args().nth(1).unwrap_or("127.0.0.1:8080".into())).await?;
     let address = listener.local_addr()?.to_string();
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
@@ -33,7 +30,7 @@ async fn main() -> anyhow::Result<()> {
     // A write can fail in an outage of etcd. That ends the term, and the replica campaigns again.
     let work = async |term| {
         if let Err(error) = lead(term).await {
-            eprintln!("the term has failed: {error:#}");
+            tracing::warn!("the term has failed: {error:#}");
         }
     };
     let led = session.election("scheduler").run(address, shutdown()?, work).await;
@@ -43,7 +40,7 @@ async fn main() -> anyhow::Result<()> {
 
 /// The work of one term. It is dropped when the term ends.
 async fn lead(term: Arc<tenure::Leadership>) -> anyhow::Result<()> {
-    println!("leading with token {}", term.token());
+    tracing::info!("leading with token {}", term.token());
     std::future::pending().await
 }
 
@@ -56,4 +53,14 @@ fn shutdown() -> std::io::Result<CancellationToken> {
         tokio::spawn(async move { signal.recv().await.map(|()| shutdown.cancel()) });
     }
     Ok(shutdown)
+}
+
+/// Logs to stdout. Unlike `println!` and `fmt::init()`, this subscriber does not panic on a full disk.
+fn init_log() {
+    let parsed = std::env::var("RUST_LOG").unwrap_or("info".into()).parse::<Targets>();
+    let filter = parsed.as_ref().cloned().unwrap_or(Targets::new().with_default(tracing::Level::INFO));
+    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
+    if let Err(error) = parsed {
+        tracing::warn!(%error, "RUST_LOG is invalid, so the level is info");
+    }
 }

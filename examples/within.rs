@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::time::{Instant, timeout, timeout_at};
+use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    init_log();
     let end = Instant::now() + Duration::from_secs(3); // for connecting, too
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = timeout_at(end, tenure::Session::connect(endpoints)).await.context("etcd does not answer")??;
@@ -21,6 +23,16 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn reindex() -> anyhow::Result<()> {
-    println!("reindexing");
+    tracing::info!("reindexing");
     Ok(())
+}
+
+/// Logs to stdout. Unlike `println!` and `fmt::init()`, this subscriber does not panic on a full disk.
+fn init_log() {
+    let parsed = std::env::var("RUST_LOG").unwrap_or("info".into()).parse::<Targets>();
+    let filter = parsed.as_ref().cloned().unwrap_or(Targets::new().with_default(tracing::Level::INFO));
+    tracing_subscriber::registry().with(fmt::layer().log_internal_errors(false)).with(filter).init();
+    if let Err(error) = parsed {
+        tracing::warn!(%error, "RUST_LOG is invalid, so the level is info");
+    }
 }

@@ -115,6 +115,16 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     Ok(())
 }
 
+/// Users copy this code into services, where `println!` and `eprintln!` panic on a full disk.
+#[test]
+fn code_to_copy_logs_and_does_not_print() {
+    let examples = ["cron", "leader", "nightly", "ready", "service/main", "within"];
+    let examples = examples.map(|name| Page::read(format!("examples/{name}.rs")));
+    for page in Page::all("docs/guide").into_iter().chain(examples) {
+        assert!(!page.text.contains("println!("), "{}: use `tracing`", page.path.display());
+    }
+}
+
 /// rustdoc does not warn of a link to a file, which leads nowhere there.
 #[test]
 fn every_link_of_the_guide_is_defined_for_the_web_and_for_rustdoc() {

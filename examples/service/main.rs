@@ -17,6 +17,8 @@
 #[path = "../common/mod.rs"]
 mod common;
 mod connect;
+#[path = "../common/log.rs"]
+mod log;
 mod replicas;
 
 use std::env;
@@ -44,6 +46,7 @@ const DEMO_TTL: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    log::init();
     let args: Vec<String> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--listen", address] => serve(address, None, TTL).await,
@@ -90,14 +93,14 @@ async fn serve(address: &str, advertised: Option<&str>, ttl: Duration) -> anyhow
 
     let replica = Replica { address: address.clone(), health: session.health(), election, role };
     let routes = Router::new().route("/ready", get(ready)).route("/leader", get(leader)).with_state(replica);
-    println!("listening on http://{listens_on}");
+    tracing::info!("listening on http://{listens_on}");
     axum::serve(listener, routes).with_graceful_shutdown(shutdown.cancelled_owned()).await?;
 
     let led = leading.await;
     let closed = session.close().await;
     led??;
     closed?;
-    println!("{address} has left");
+    tracing::info!("{address} has left");
     Ok(())
 }
 
@@ -143,7 +146,7 @@ struct Leading;
 
 impl Drop for Leading {
     fn drop(&mut self) {
-        println!("no longer leading");
+        tracing::info!("no longer leading");
     }
 }
 
@@ -151,14 +154,14 @@ impl Drop for Leading {
 /// attached to the lease of the term, and etcd deletes it with the lease.
 async fn work(term: Arc<Leadership>) {
     let _leading = Leading;
-    println!("leading with token {}", term.token());
+    tracing::info!("leading with token {}", term.token());
     let ending = term.ending();
     let mut rounds = tokio::time::interval(Duration::from_secs(1));
     while ending.run_until_cancelled(rounds.tick()).await.is_some() {
         let report = format!("{} works", term.token());
         let report = TxnOp::put("examples/service-report", report, Some(PutOptions::new().with_lease(term.lease())));
         if let Err(error) = term.txn(Txn::new().and_then([report])).await {
-            println!("the report failed: {error}");
+            tracing::warn!("the report failed: {error}");
         }
     }
 }

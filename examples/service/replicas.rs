@@ -55,6 +55,8 @@ impl Replica {
         let mut child = command
             .args(["--listen", &format!("127.0.0.1:{port}"), CHILD])
             .env("ETCDCTL_ENDPOINTS", endpoints.join(","))
+            // The first line must have the address, and the others must fit into the pipe until the end.
+            .env("RUST_LOG", concat!(env!("CARGO_CRATE_NAME"), "=info"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)

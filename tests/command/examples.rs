@@ -52,7 +52,7 @@ fn all() -> BTreeSet<String> {
 fn command(example: &str) -> Command {
     let mut command = tools::command(built().join(example));
     command.current_dir(ROOT).env_remove("ETCD_ENDPOINTS").stdin(Stdio::null()).stdout(Stdio::piped());
-    command.kill_on_drop(true);
+    command.env_remove("RUST_LOG").kill_on_drop(true);
     command
 }
 
@@ -105,9 +105,9 @@ fn signal(process: u32, signal: Signal) -> TestResult {
 #[ignore = "needs the examples built"]
 async fn the_leader_leads_and_resigns_when_it_is_stopped() -> TestResult {
     let mut leader = Running::start(command("leader"))?;
-    while !leader.line().await?.starts_with("leading with token") {}
+    while !leader.line().await?.contains("leading with token") {}
     let last = stop(leader).await?;
-    assert!(last.iter().any(|line| line == "no longer leading"), "{last:?}");
+    assert!(last.iter().any(|line| line.ends_with("no longer leading")), "{last:?}");
     Ok(())
 }
 
@@ -121,13 +121,13 @@ async fn the_leader_and_the_service_clean_up_after_a_loss() -> TestResult {
     service.args(["--listen", "127.0.0.1:0"]).env("ETCDCTL_ENDPOINTS", etcd.endpoints().join(","));
     for (command, name) in [(command_on(&etcd, "leader"), "examples/leader"), (service, "examples/service")] {
         let mut replica = Running::start(command)?;
-        while !replica.line().await?.starts_with("leading with token") {}
+        while !replica.line().await?.contains("leading with token") {}
         let election = session.election(name);
         election.force_release(election.leader().await?.ok_or("nobody leads")?.token()).await?;
         loop {
             let line = replica.line().await?;
-            assert!(!line.starts_with("leading with token"), "{name} leads again, and has not cleaned up");
-            if line == "no longer leading" {
+            assert!(!line.contains("leading with token"), "{name} leads again, and has not cleaned up");
+            if line.ends_with("no longer leading") {
                 break;
             }
         }
@@ -146,7 +146,7 @@ fn command_on(etcd: &Etcd, example: &str) -> Command {
 async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped() -> TestResult {
     let etcd = Etcd::start().await?;
     let mut nightly = Running::start(command_on(&etcd, "nightly"))?;
-    while !nightly.line().await?.starts_with("sending the report") {}
+    while !nightly.line().await?.contains("sending the report") {}
     stop(nightly).await.map(drop)
 }
 
@@ -156,7 +156,7 @@ async fn the_lock_within_three_seconds_works_or_fails_with_the_reason() -> TestR
     let (etcd, frozen) = tokio::try_join!(Etcd::start(), Etcd::start())?;
     let within = async |etcd| TestResult::Ok(timeout(LIMIT, command_on(etcd, "within").output()).await??);
     let free = within(&etcd).await?;
-    assert!(free.status.success() && free.stdout == b"reindexing\n", "{free:?}");
+    assert!(free.status.success() && free.stdout.ends_with(b"reindexing\n"), "{free:?}");
 
     let _guard = etcd.session(LIMIT).await?.mutex("jobs/reindex").lock().await?;
     frozen.pause(0)?;
@@ -182,8 +182,91 @@ async fn leader_and_follower_are_ready_and_the_follower_takes_over() -> TestResu
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
     for mut replica in replicas {
-        while !replica.line().await?.starts_with("leading with token") {}
+        while !replica.line().await?.contains("leading with token") {}
         stop(replica).await?;
+    }
+    Ok(())
+}
+
+/// Every write to stdout and stderr fails, so `println!` panics.
+#[cfg(target_os = "linux")]
+fn on_a_full_disk(etcd: &Etcd, example: &str) -> TestResult<Command> {
+    let mut command = command_on(etcd, example);
+    command.stdout(fs::File::create("/dev/full")?).stderr(fs::File::create("/dev/full")?);
+    Ok(command)
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs the examples built"]
+async fn leaders_go_on_with_their_log_on_a_full_disk() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let session = etcd.session(LIMIT).await?;
+    for (example, name, args) in [
+        ("ready", "scheduler", &["127.0.0.1:0"][..]),
+        ("leader", "examples/leader", &[]),
+        ("service", "examples/service", &["--listen", "127.0.0.1:0"]),
+    ] {
+        let mut command = on_a_full_disk(&etcd, example)?;
+        let mut replica = command.args(args).env("ETCDCTL_ENDPOINTS", etcd.endpoints().join(",")).spawn()?;
+        let election = session.election(name);
+        let leads = async || election.leader().await.is_ok_and(|leader| leader.is_some());
+        let two_terms = async {
+            until("it leads", leads).await;
+            election.force_release(election.leader().await?.ok_or("it has resigned")?.token()).await?;
+            until("it leads again", leads).await;
+            TestResult::Ok(())
+        };
+        tokio::select! {
+            status = replica.wait() => panic!("{example} has ended: {status:?}"),
+            led = two_terms => led?,
+        }
+        signal(replica.id().ok_or("it has ended")?, Signal::TERM)?;
+        assert!(soon("it ends", replica.wait()).await?.success(), "{example}");
+    }
+    Ok(())
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs the examples built"]
+async fn jobs_succeed_with_their_log_on_a_full_disk() -> TestResult {
+    let etcd = Etcd::start().await?;
+    for example in ["within", "cron"] {
+        assert!(soon(example, on_a_full_disk(&etcd, example)?.status()).await?.success(), "{example}");
+    }
+
+    let viewer = tenure::Viewer::new(etcd.client().await?);
+    let _nightly = on_a_full_disk(&etcd, "nightly")?.spawn()?;
+    let has_succeeded = async || matches!(viewer.job("report").await, Ok(Some(job)) if job.succeeded().is_some());
+    until("the report is sent", has_succeeded).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "needs the examples built"]
+async fn the_log_follows_its_variable_and_names_it_if_it_is_invalid() -> TestResult {
+    let etcd = Etcd::start().await?;
+    for (filter, is_invalid) in [("warn", false), ("tenure=loud", true)] {
+        let output = soon("it ends", command_on(&etcd, "within").env("RUST_LOG", filter).output()).await?;
+        assert!(output.status.success(), "{output:?}");
+        let log = String::from_utf8(output.stdout)?;
+        assert_eq!(log.contains("RUST_LOG is invalid"), is_invalid, "{filter}: {log}");
+        assert_eq!(log.contains("reindexing"), is_invalid, "{filter}: {log}");
+    }
+    Ok(())
+}
+
+/// The guide's block changes the whole process, so only the examples run it.
+#[test]
+fn the_examples_set_up_their_log_as_the_guide_does() -> TestResult {
+    let page = fs::read_to_string(Path::new(ROOT).join("docs/guide/observability.md"))?;
+    let block = page.split("```").find_map(|block| block.strip_prefix("rust")).ok_or("no block")?;
+    for file in ["common/log.rs", "nightly.rs", "ready.rs", "within.rs"] {
+        let source = fs::read_to_string(Path::new(ROOT).join("examples").join(file))?;
+        for line in block.lines() {
+            assert!(source.contains(line), "{file} lacks {line}");
+        }
     }
     Ok(())
 }
@@ -213,7 +296,7 @@ async fn the_service_announces_the_address_at_which_others_reach_it() -> TestRes
     service.env("ETCDCTL_ENDPOINTS", etcd.endpoints().join(","));
     let mut service = Running::start(service)?;
     let url = loop {
-        if let Some(url) = service.line().await?.strip_prefix("listening on ") {
+        if let Some((_, url)) = service.line().await?.split_once("listening on ") {
             break format!("{url}/leader");
         }
     };
