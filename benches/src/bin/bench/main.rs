@@ -49,7 +49,7 @@ struct Options {
     #[arg(long, value_name = "SECONDS")]
     budget: Option<u64>,
     /// Sessions of the row `comeback`.
-    #[arg(long, value_name = "SESSIONS", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "SESSIONS", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..))]
     fleet: u32,
     /// Measures another build of `contender`, too.
     #[arg(long, value_name = "PROGRAM")]
