@@ -2,8 +2,8 @@
 //!
 //! 1. An observer knows the candidates at one revision, and moves on by whole revisions. If a leader and its successor
 //!    are deleted at the same revision, it never reports the successor.
-//! 2. It never goes back. After a break it continues where it was. If etcd has compacted these revisions, or if the
-//!    consumer is too slow, it skips to the present.
+//! 2. It never goes back. After a break it continues where it was. If etcd has compacted that revision, it continues
+//!    at the oldest one that is left. If the consumer is too slow, it skips to the present.
 //! 3. If etcd's history is rewound, the observer starts afresh. Lower revisions count again.
 //! 4. Its watch [shares a stream](crate::client::watch::shared). If it has to move to another one, it misses nothing.
 //! 5. If its token is void and etcd refuses the login, it waits for one TTL: the user may have a new password.
@@ -49,25 +49,13 @@ pub(super) struct Observer {
     behind: bool,
 }
 
-/// Where the next watch starts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum WatchStart {
-    /// Where the last one was.
-    Resume,
-    /// The same, and the last one has worked until a moment ago.
-    AfterMove,
-    /// At the present revision.
-    Afresh,
-}
-
 /// Why a watch ended.
 enum Break {
     /// To be opened again, where it was.
     Broken(String),
     /// Its stream has not failed, but serves it no longer.
     Moved,
-    /// etcd has compacted the revisions before this one. The watch starts again at the present revision, followed by a
-    /// read.
+    /// etcd has compacted the revisions before this one.
     Compacted(i64),
     /// etcd's history is another one.
     Rewound,
@@ -144,12 +132,14 @@ impl Observer {
     async fn observe(&mut self) -> Error {
         let streams = self.streams.clone();
         let mut delays = backoff::delays();
-        let mut start = WatchStart::Resume;
         let mut choice = StreamChoice::default();
         let mut refused_since = None;
         loop {
-            let resume = if start == WatchStart::Afresh { None } else { self.state.resume() };
-            let (why, lasted) = self.watch(resume, &mut choice).await;
+            let (why, lasted) = self.watch(self.state.resume(), &mut choice).await;
+            let why = match why {
+                Break::Compacted(revision) => self.skip_to(revision).await.err().unwrap_or(why),
+                _ => why,
+            };
 
             // A compaction or a rewind shows that etcd answers again, so the back-off starts anew.
             let has_lasted = lasted > backoff::LASTING_STREAM_THRESHOLD;
@@ -158,8 +148,6 @@ impl Observer {
                 refused_since = None;
             }
 
-            // The watch resumes where it broke, unless etcd no longer has that part of the history.
-            let last_start = replace(&mut start, WatchStart::Resume);
             let why = match why {
                 Break::Failed(error) => return error.at(&streams.requests.endpoints),
                 Break::Refused(Refusal { error, at }) => {
@@ -167,31 +155,17 @@ impl Observer {
                     if at.saturating_duration_since(since) >= self.patience {
                         return error.duplicate();
                     }
-                    start = last_start;
                     // The client may have a new token after the pause.
                     choice.needs_login = false;
                     sleep(streams.login_pause().saturating_sub(at.elapsed())).await;
                     continue;
                 }
-                Break::Broken(why) | Break::Denied(why) => {
-                    if !has_lasted && last_start == WatchStart::AfterMove {
-                        start = last_start;
-                    }
-                    why
-                }
-                Break::Moved => {
-                    start = WatchStart::AfterMove;
-                    "it moves to another stream".to_owned()
-                }
-                Break::Compacted(revision) => {
-                    let has_skipped = last_start == WatchStart::AfterMove && self.skip_to(revision).await.is_ok();
-                    start = if has_skipped { WatchStart::Resume } else { WatchStart::Afresh };
-                    "compacted".to_owned()
-                }
+                Break::Broken(why) | Break::Denied(why) => why,
+                Break::Moved => "it moves to another stream".to_owned(),
+                Break::Compacted(_) => "compacted".to_owned(),
                 Break::Rewound => {
                     self.epoch = streams.requests.kv.epoch();
                     self.state.revision = 0;
-                    start = WatchStart::Afresh;
                     "the history was rewound".to_owned()
                 }
             };
@@ -290,12 +264,15 @@ impl Observer {
         Ok(())
     }
 
-    /// Goes on at the oldest `revision` that etcd still has. The last watch has worked until a moment ago, so it has
-    /// reported what came before.
+    /// Goes on at the oldest `revision` that etcd still has. If etcd refuses that for good, the next watch starts at the
+    /// present.
     async fn skip_to(&mut self, revision: i64) -> Result<(), Break> {
-        let then =
-            self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new().with_revision(revision)).await?;
-        self.advance(Event { revision, ..then });
+        let turn = self.streams.turn(ReadPurpose::Start).await;
+        match self.read(turn, GetOptions::new().with_revision(revision)).await {
+            Ok(then) if revision > self.state.revision => self.advance(Event { revision, ..then }),
+            Ok(_) | Err(Break::Failed(_)) => self.state.revision = 0,
+            Err(why) => return Err(why),
+        }
         Ok(())
     }
 
