@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::backoff::Delays;
 use crate::client::requests::Requests;
-use crate::error::{Result, is_denial, is_stale_token};
+use crate::error::{Result, is_denial, is_stale_token, is_wrong_password};
 
 /// How long a new token is certainly valid.
 const LEAST_TOKEN_LIFETIME: Duration = Duration::from_secs(1);
@@ -20,6 +20,13 @@ pub(crate) struct WatchToken {
     fresh_until: Option<Instant>,
 }
 
+/// Whether the token of a stream that broke came from a login a moment ago.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TokenAge {
+    Fresh,
+    Unknown,
+}
+
 impl WatchToken {
     /// Returns whether the token is certainly valid, so that a missing permission is final.
     pub(crate) fn is_fresh(&self) -> bool {
@@ -28,13 +35,9 @@ impl WatchToken {
 
     /// Prepares the next stream: backs off, and logs in if an expired token can explain `why` the last one broke.
     /// Returns an error if etcd refuses the login for good.
-    pub(crate) async fn recover(&mut self, requests: &Requests, why: &str, delays: &mut Delays) -> Result<()> {
-        let needs_login = may_be_expired(why);
-        // Other requests have found the token expired, too. After a pause, their login would be over, and this a second
-        // one.
-        if !needs_login || self.is_fresh() {
-            requests.outage.back_off(delays).await;
-        }
+    pub(crate) async fn prepare_stream(&mut self, requests: &Requests, why: &str, delays: &mut Delays) -> Result<()> {
+        let age = if self.is_fresh() { TokenAge::Fresh } else { TokenAge::Unknown };
+        let needs_login = pause_after_break(requests, why, age, delays).await;
         if !needs_login {
             return Ok(());
         }
@@ -56,7 +59,13 @@ impl WatchToken {
     }
 }
 
-/// Returns whether an expired token can explain `why` a watch has ended.
-pub(crate) fn may_be_expired(why: &str) -> bool {
-    is_stale_token(why) || is_denial(why)
+/// Backs off after a watch broke, unless a login should follow at once. Returns whether the next stream needs a login,
+/// because an expired token can explain `why`.
+pub(crate) async fn pause_after_break(requests: &Requests, why: &str, age: TokenAge, delays: &mut Delays) -> bool {
+    let needs_login = is_stale_token(why) || is_denial(why) || is_wrong_password(why);
+    // Other requests have found the token expired, too. After a pause, their login would be over, and this a second one.
+    if !needs_login || age == TokenAge::Fresh {
+        requests.outage.back_off(delays).await;
+    }
+    needs_login
 }

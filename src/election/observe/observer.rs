@@ -9,7 +9,6 @@
 //! 5. If its token is void and etcd refuses the login, it waits for one TTL: the user may have a new password.
 
 use std::collections::BTreeMap;
-use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,9 +22,9 @@ use crate::client::data_below;
 use crate::client::kv::Epoch;
 use crate::client::watch::relay::{Refusal, Relayed, StreamFailure};
 use crate::client::watch::shared::{ReadPurpose, ReadTurn, SharedStreams, SharedWatch, StreamChoice};
-use crate::client::watch::token::may_be_expired;
+use crate::client::watch::token::{TokenAge, pause_after_break};
 use crate::election::leader::Leader;
-use crate::error::{CallError, Error, Result, is_denial, is_wrong_password, lacks_user};
+use crate::error::{CallError, Error, Result, is_denial, lacks_user};
 use crate::name::{Key, Name};
 use crate::printable::printable;
 use crate::transport::SILENCE_THRESHOLD;
@@ -171,12 +170,8 @@ impl Observer {
             };
 
             tracing::debug!(target: "tenure::election::observe", name = self.name.as_str(), why = &*printable(&why), "an observer's watch broke");
-            let has_logged_in = replace(&mut choice.needs_login, may_be_expired(&why) || is_wrong_password(&why));
-            // Other requests have found the token expired, too. After a pause, their login would be over, and this a
-            // second one.
-            if !choice.needs_login || has_logged_in && !has_lasted {
-                streams.requests.outage.back_off(&mut delays).await;
-            }
+            let age = if choice.needs_login && !has_lasted { TokenAge::Fresh } else { TokenAge::Unknown };
+            choice.needs_login = pause_after_break(&streams.requests, &why, age, &mut delays).await;
         }
     }
 
