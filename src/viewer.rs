@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::requests::Requests;
-use crate::client::watch::shared::SharedStreams;
+use crate::client::watch::runtimes::StreamsByRuntime;
 use crate::clock::wall_time;
 use crate::election::{Leader, Observations};
 use crate::error::Result;
@@ -55,7 +55,7 @@ const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(10);
 #[must_use = "a viewer does nothing until it is asked"]
 pub struct Viewer {
     /// It also has the client.
-    streams: Arc<SharedStreams>,
+    streams: Arc<StreamsByRuntime>,
     namespace: String,
 }
 
@@ -63,7 +63,7 @@ impl Viewer {
     /// Returns a viewer that reads through `client`. Makes no request.
     pub fn new(client: Client) -> Self {
         let requests = Requests::new(client.into(), CALL_TIMEOUT, None);
-        Self { streams: SharedStreams::new(requests, SILENT_WATCH_THRESHOLD), namespace: String::new() }
+        Self { streams: StreamsByRuntime::new(requests, SILENT_WATCH_THRESHOLD), namespace: String::new() }
     }
 
     /// Sets the prefix of all names, as [`SessionBuilder::namespace`](crate::SessionBuilder::namespace) does for a
@@ -98,7 +98,7 @@ impl Viewer {
     ///
     /// Cancel safe. Dropping the stream ends the watch.
     pub async fn observe(&self, name: impl AsRef<str>) -> Result<Observations> {
-        Ok(Observations::without_session(self.streams.clone(), self.name(name)?.into()))
+        Ok(Observations::without_session(self.streams.current(), self.name(name)?.into()))
     }
 
     /// Returns the candidates of the election `name`: first the leader, then the others in their order.

@@ -1,4 +1,5 @@
-//! The few streams that all observers of a session or a viewer share. A proxy allows a connection about 100 streams.
+//! The few streams that the observers of a session or a viewer share in one [runtime](super::runtimes). A proxy
+//! allows a connection about 100 streams.
 //!
 //! 1. A watch takes the newest stream. A stream ends with its last watch.
 //! 2. A stream keeps its [token](super::token), and may fall silent. So an observer can ask for a newer stream than its
