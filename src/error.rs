@@ -49,7 +49,7 @@ pub enum Error {
     /// [`Etcd`](Self::Etcd) error.
     Unknown,
 
-    /// The name is not valid. No request was sent.
+    /// The name is not valid. No request was sent, unless the name is too long: only etcd knows its limit.
     InvalidName {
         /// The name as given.
         name: String,
@@ -131,6 +131,10 @@ impl fmt::Display for Error {
                 "the outcome is unknown: etcd did not confirm the request (no answer in time, a broken connection, a \
                  proxy's answer, or a full database)",
             ),
+            Self::InvalidName { name, reason } if name.len() > LONGEST_SHOWN_NAME => {
+                let beginning: String = name.chars().take(40).collect();
+                write!(f, "invalid name {beginning:?}... ({} bytes): {reason}", name.len())
+            }
             Self::InvalidName { name, reason } => write!(f, "invalid name {name:?}: {reason}"),
             Self::InvalidOption { option, reason } => write!(f, "invalid option `{option}`: {reason}"),
             Self::KindMismatch { stored, asked } => {
@@ -223,6 +227,9 @@ impl From<etcd_client::Error> for Error {
 
 /// How a text begins as long as it is not known which etcd it is about.
 const SOMEWHERE: &str = "etcd: ";
+
+/// The text of an error shows only the beginning of a name with more bytes.
+const LONGEST_SHOWN_NAME: usize = 1_000;
 
 /// etcd's limit for a request, unless `--max-request-bytes` sets another one.
 const MAX_REQUEST: usize = 1_572_864;
@@ -350,6 +357,11 @@ impl Error {
     /// Returns whether a transaction was longer than etcd allows (`--max-txn-ops`).
     pub(crate) fn has_too_many_operations(&self) -> bool {
         self.is_refusal(status::TOO_MANY_OPERATIONS)
+    }
+
+    /// Returns whether a message was above the limit of etcd, or of its gRPC server.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.is_refusal(status::TOO_LARGE) || self.status().and_then(|status| text::sizes(status.message())).is_some()
     }
 
     /// Returns whether the text suggests another setting, such as another scheme.

@@ -167,6 +167,19 @@ pub(crate) fn is_child(prefix: &str, key: &[u8]) -> bool {
     !key[prefix.len()..].contains(&b'/')
 }
 
+/// Returns whether `prefix` may be too long for etcd. Every etcd reads a request of 512 KiB, and a watch has its prefix
+/// twice.
+pub(crate) fn is_long(prefix: &[u8]) -> bool {
+    prefix.len() > 200_000
+}
+
+/// Returns the error for a name that has made a request too large for etcd.
+pub(crate) fn too_long(name: &str) -> Error {
+    let reason = "it is too long: a request contains it several times, and etcd limits a request to \
+                  `--max-request-bytes`, 1.5 MiB by default";
+    Error::InvalidName { name: name.to_owned(), reason }
+}
+
 /// Checks a key that the caller chose, below the namespace.
 pub(crate) fn check_key(key: &str) -> Result<()> {
     let reason = if key.is_empty() {

@@ -186,7 +186,7 @@ pub(crate) fn system_words(error: &io::Error) -> String {
 }
 
 /// The size of a message and the limit that it exceeds, as gRPC's server and the client name them.
-fn sizes(message: &str) -> Option<(usize, usize)> {
+pub(super) fn sizes(message: &str) -> Option<(usize, usize)> {
     if !message.contains("message larger than max") && !message.contains("message length too large") {
         return None;
     }
