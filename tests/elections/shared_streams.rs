@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use tenure::etcd_client::Client;
-use tenure::testing::Etcd;
-use tenure::{Observation, Observations, Role, Session, SessionBuilder, Viewer};
+use tenure::testing::{Etcd, FakeEtcd};
+use tenure::{Error, Observation, Observations, Role, Session, SessionBuilder, Viewer};
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{Level, subscriber::DefaultGuard};
@@ -260,7 +260,6 @@ async fn all_observers_follow_a_restore() -> TestResult {
     Ok(())
 }
 
-/// The stream was opened in that runtime.
 #[tokio::test]
 async fn an_observer_outlives_the_runtime_of_another() -> TestResult {
     on_etcd(async |world: &World| {
@@ -282,6 +281,108 @@ async fn an_observer_outlives_the_runtime_of_another() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// Each runtime stands still while the other one runs, with observers that are dropped, kept or still starting. An
+/// observer that waits for the other runtime gets on only when its watch has timed out.
+#[tokio::test]
+async fn runtimes_that_take_turns_with_a_viewer_do_not_wait_for_each_other() -> TestResult {
+    let world = World::start().await?;
+    let built_in = tenure::connect_client(world.etcd.endpoints(), || Ok(secured::options())).await?;
+    for (name, client) in [("built-in", built_in), ("plain", world.etcd.client().await?)] {
+        let turns = move || -> TestResult<String> {
+            let (log, _listening) = debug_log();
+            let viewer = Viewer::new(client.clone());
+            let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtimes = [runtime()?, runtime()?];
+            for runtime in &runtimes {
+                drop(runtime.block_on(started(viewer.observe(name)))?);
+            }
+            let mut kept = Vec::new();
+            for (turn, runtime) in runtimes.iter().enumerate() {
+                let name = format!("{name}/{turn}");
+                let mut observers = runtime.block_on(try_join_all((0..20).map(|_| viewer.observe(&name))))?;
+                assert_eq!(runtime.block_on(next_value(&mut observers[0]))?, None);
+                kept.push((runtime, name, observers));
+            }
+            for (runtime, name, observers) in &mut kept {
+                runtime.block_on(sees_all(&client, name, &mut observers[0], 0..3))?;
+            }
+            Ok(log.written())
+        };
+        let log = tokio::task::spawn_blocking(move || turns().unwrap()).await?;
+        assert!(!log.contains("watch broke"), "{log}");
+    }
+    Ok(())
+}
+
+/// A watch has its name twice, and by default etcd reads no request above 2 MiB.
+fn long_name() -> String {
+    "x".repeat(1_100_000)
+}
+
+fn assert_too_long(error: &Error) {
+    let text = error.to_string();
+    assert!(matches!(error, Error::InvalidName { .. }), "{text:.300}");
+    assert!(text.contains("--max-request-bytes") && text.len() < 1_000, "{text:.300}");
+}
+
+/// etcd ends a whole stream for one request that is too large.
+#[tokio::test]
+async fn a_name_that_is_too_long_ends_no_other_watch() -> TestResult {
+    let world = World::start().await?;
+    let session = world.builder().ttl(LONG).open().await?;
+    let mut other = started(session.election("e").observe()).await?;
+    let election = session.election(long_name());
+    let refusal = soon("a refusal", election.observe().await?.next()).await.unwrap().unwrap_err();
+    sees_all(&world.client(), "e", &mut other, 0..3).await?;
+    assert_too_long(&refusal);
+    Ok(())
+}
+
+/// A group is watched on the stream that all waiters of the session need.
+#[tokio::test]
+async fn a_name_that_is_too_long_is_invalid_for_candidates_and_groups() -> TestResult {
+    let world = World::start().await?;
+    let session = world.builder().ttl(LONG).open().await?;
+    assert_too_long(&soon("a refusal", session.group(long_name()).wait_for(1)).await.unwrap_err());
+    for name in [long_name(), "x".repeat(400_000)] {
+        assert_too_long(&soon("a refusal", session.election(&name).campaign("")).await.unwrap_err());
+        assert_too_long(&soon("a refusal", session.mutex(&name).lock()).await.unwrap_err());
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_long_name_works_if_the_limit_of_etcd_was_raised() -> TestResult {
+    let world = World::on(Etcd::start_with(&["--max-request-bytes", "10000000"]).await?).await?;
+    let session = world.builder().ttl(LONG).open().await?;
+    assert!(soon("the members", session.group(long_name()).observe().await?.next()).await.unwrap()?.is_empty());
+    let election = session.election(long_name());
+    let mut observer = started(election.observe()).await?;
+    let _term = soon("it leads", election.campaign("1")).await?;
+    assert_eq!(next_value(&mut observer).await?, Some(1));
+    Ok(())
+}
+
+/// etcd has compacted the last revision that the observer has seen, but none of the changes.
+#[tokio::test(start_paused = true)]
+async fn an_observer_of_a_quiet_election_skips_no_leader_after_a_compaction() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (leading, observing) = (etcd.session(LONG).await?, etcd.session(Duration::from_secs(10)).await?);
+    let mut observer = started(observing.election("e").observe()).await?;
+    proclaim(&leading.client(), "elsewhere", 0).await?;
+    etcd.compact();
+    etcd.disconnect(&observing);
+    etcd.kill();
+    etcd.restart();
+    leading.election("e").campaign("1").await?.resign().await?;
+    let _term = leading.election("e").campaign("2").await?;
+    etcd.reconnect(&observing);
+    for expected in [Some(1), None, Some(2)] {
+        assert_eq!(next_value(&mut observer).await?, expected);
+    }
+    Ok(())
 }
 
 async fn refused_logins(world: &World) -> f64 {
