@@ -51,7 +51,8 @@ impl Session {
     ///
     /// A name is a path such as `jobs/reindex`. Every slash is part of the name, also at the beginning and at the end:
     /// `/my-lock/` and `my-lock` are two locks. Go's `concurrency` and `etcdctl` use the same names. A name cannot be
-    /// empty, contain a NUL or begin with `~`. etcd's `--max-request-bytes` limits its length, by default to some 200 kB.
+    /// empty, contain a NUL or begin with `~`. etcd's `--max-request-bytes` limits its length, by default to about
+    /// 200 kB.
     ///
     /// Use each name for one purpose. A mutex, an election, a group and a job with the same name share one queue, and
     /// wait for each other. So a leader that locks a mutex with the name of its election waits for ever.

@@ -10,7 +10,7 @@ use crate::error::Verdict;
 use crate::name::is_long;
 
 /// Makes the read as large as a watch with its id and its revision.
-const PADDING: [u8; 16] = [0; 16];
+const PADDING: [u8; 32] = [0; 32];
 
 /// Returns whether etcd can read the request for a watch of `prefix`. Makes no request unless the prefix [`is_long`],
 /// and then waits out an outage. Cancel safe.

@@ -63,7 +63,8 @@ impl WatchToken {
 /// because an expired token can explain `why`.
 pub(crate) async fn pause_after_break(requests: &Requests, why: &str, age: TokenAge, delays: &mut Delays) -> bool {
     let needs_login = is_stale_token(why) || is_denial(why) || is_wrong_password(why);
-    // Other requests have found the token expired, too. After a pause, their login would be over, and this a second one.
+    // Other requests have found the token expired, too. After a pause, their login would be over, and this a second
+    // one.
     if !needs_login || age == TokenAge::Fresh {
         requests.outage.back_off(delays).await;
     }

@@ -45,6 +45,8 @@ pub(super) struct Observer {
     state: ObserverState,
     /// What a read showed after a watch went on where the last one was.
     resumed: Option<Event>,
+    /// The revision to which it has skipped after the last compaction.
+    skipped_to: Option<i64>,
     /// The consumer has missed something. It gets the present state when it has room.
     behind: bool,
 }
@@ -112,6 +114,7 @@ impl Observer {
             consumer,
             state: ObserverState::default(),
             resumed: None,
+            skipped_to: None,
             behind: false,
         };
         (observer, seen)
@@ -181,10 +184,7 @@ impl Observer {
 
     /// Runs one watch. Returns why it broke, and how long it had worked. Notes if the next one needs another stream.
     async fn watch(&mut self, resume: Option<i64>, choice: &mut StreamChoice) -> (Break, Duration) {
-        let mut options = WatchOptions::new().with_prefix();
-        if let Some(revision) = resume {
-            options = options.with_start_revision(revision);
-        }
+        let options = self.options(resume);
         let mut watch = match self.streams.watch(self.name.prefix(), options, *choice) {
             Ok(watch) => watch,
             Err(refusal) => return (Break::Refused(refusal), Duration::ZERO),
@@ -207,6 +207,17 @@ impl Observer {
             choice.newer_than = watch.stream_number();
         }
         (why, begun.elapsed())
+    }
+
+    fn options(&self, resume: Option<i64>) -> WatchOptions {
+        let Some(revision) = resume else { return WatchOptions::new().with_prefix() };
+        let options = WatchOptions::new().with_start_revision(revision);
+        if resume != self.skipped_to {
+            return options.with_prefix();
+        }
+        // `grpc-proxy` would join a watch of the same range to the one that etcd has cancelled, and it would stay
+        // silent. So this range has an end of its own, after the key of every candidate.
+        options.with_range([self.name.prefix().as_bytes(), &[0xff; 8], &revision.to_be_bytes()].concat())
     }
 
     /// Follows a watch that etcd has created.
@@ -263,8 +274,8 @@ impl Observer {
         Ok(())
     }
 
-    /// Goes on at the oldest `revision` that etcd still has. If etcd refuses that for good, the next watch starts at the
-    /// present.
+    /// Goes on at the oldest `revision` that etcd still has. If etcd refuses that for good, the next watch starts at
+    /// the present.
     async fn skip_to(&mut self, revision: i64) -> Result<(), Break> {
         let turn = self.streams.turn(ReadPurpose::Start).await;
         match self.read(turn, GetOptions::new().with_revision(revision)).await {
@@ -272,6 +283,7 @@ impl Observer {
             Ok(_) | Err(Break::Failed(_)) => self.state.revision = 0,
             Err(why) => return Err(why),
         }
+        self.skipped_to = Some(revision);
         Ok(())
     }
 
