@@ -33,6 +33,12 @@ pub(crate) fn oldest_id_to_retry(ttl: Duration) -> Duration {
     ttl / 10
 }
 
+/// Returns how long after the first request with an id a try may send a copy, because that request seems lost. The
+/// deadline is later, also with the shortest TTL of 1 s.
+pub(crate) fn oldest_id_to_copy(ttl: Duration) -> Duration {
+    (ttl / 2).max(Duration::from_millis(950))
+}
+
 /// Returns the time between two renewals. An outage of etcd that takes 40 % of the TTL then ends before jeopardy
 /// begins, with time to connect again. If answers are late, more renewals are on their way. Then answers that take half
 /// of the TTL cause no jeopardy.

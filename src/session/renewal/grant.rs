@@ -54,13 +54,13 @@ impl Renewer {
     }
 
     /// Asks for the lease. Its time counts from the first request with its id, so it may have ended when it comes.
-    /// Fails with [`Loss::Expired`] instead of sending the id after its deadline.
+    /// Fails with [`Loss::Expired`] instead of sending an id that is too old.
     pub(super) async fn grant(&self, wanted: &WantedLease, until: Instant) -> Result<Arc<Lease>> {
         let WantedLease { id, since, .. } = *wanted;
         let asked = self.core.ttl;
         let seconds = i64::try_from(asked.as_secs()).expect("checked by the builder");
         let grant = || {
-            if Moment::now() >= times::deadline(since, asked) {
+            if wanted.age() > times::oldest_id_to_copy(asked) {
                 return Err(Loss::Expired.into());
             }
             let mut client = self.requests.client.lease_client();

@@ -41,7 +41,7 @@ impl FailedGrants<'_> {
 
     /// Reports why the session has no lease yet, and waits until it may try again, or is closed.
     async fn pause_after(&mut self, error: Error) {
-        // The first has taken a TTL, and neither is a refusal.
+        // etcd has refused nothing, and a lease that is too late has taken long enough.
         let needs_pause = !matches!(error, Error::Lost(Loss::Expired | Loss::Rewound));
         self.causes.once(&error, || tracing::warn!(target: TARGET, %error, "no new lease yet"));
         self.core.phase.send_modify(|phase| {
