@@ -11,8 +11,6 @@
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is
 //!    needed.
-//! 6. While the session recovers, its renewals keep their usual pace, a second stream comes later, and it does not ask
-//!    for the time to live.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -77,7 +75,6 @@ impl Renewals<'_> {
             let (end, index, _) = tokio::select! {
                 ended = select_all(&mut streams) => ended,
                 () = nap(left) => continue,
-                () = self.core.recovery.over(), if self.core.recovery.lasts() => continue,
             };
             drop(streams.swap_remove(index));
             let (why, renewed) = match end {
@@ -104,13 +101,11 @@ impl Renewals<'_> {
         streams == 0 || self.silence(streams).is_some_and(|silence| silence <= Moment::now())
     }
 
-    /// Returns when another stream is due. A recovery leaves out the earliest one, and a late grant is no silence.
+    /// Returns when another stream is due. During a recovery, a late grant is no silence.
     fn silence(&self, streams: usize) -> Option<Moment> {
         let Self { core, lease, begun, .. } = self;
-        if core.recovery.lasts() {
-            return times::silence(lease.sent().max(*begun), lease.ttl, streams + 1);
-        }
-        times::silence(lease.sent(), lease.ttl, streams)
+        let since = if core.recovery.lasts() { lease.sent().max(*begun) } else { lease.sent() };
+        times::silence(since, lease.ttl, streams)
     }
 
     async fn stream(&self) -> StreamEnd {
@@ -119,7 +114,6 @@ impl Renewals<'_> {
         let mut has_answered = false;
         let asking = async {
             sleep(UNPROVEN_STREAM_THRESHOLD).await;
-            self.core.recovery.over().await;
             has_answered = self.lease.sent() < opened && self.ask_time_to_live().await;
             pending().await
         };
@@ -168,8 +162,7 @@ impl Renewals<'_> {
                 if lease.sent() > *unanswered.front().unwrap_or(&last) {
                     return StreamEnd::Overtaken;
                 }
-                let keeps_pace = unanswered.is_empty() || core.recovery.lasts();
-                let due = last + times::interval(lease.ttl, keeps_pace).mul_f64(share);
+                let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
                 tokio::select! {
                     reply = replies.message() => {
                         match self.take(reply, unanswered.pop_front()).await {
