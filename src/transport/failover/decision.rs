@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::search::search;
@@ -17,7 +17,7 @@ use crate::transport::connection::link::Link;
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::discovery::names::Names;
 use crate::transport::discovery::route::Route;
-use crate::transport::times::SILENCE_THRESHOLD;
+use crate::transport::times::{CALL_TIMEOUT, SILENCE_THRESHOLD};
 use crate::transport::warnings;
 
 /// A connection that receives so many bytes during a check is busy with a large reply. The check waits behind that
@@ -34,7 +34,7 @@ impl Route {
         self.members.note_failure(old.at, if old.health.is_over() { &[] } else { &overdue });
         let warning = async {
             loop {
-                self.facts.recoveries.until_prolonged().await;
+                sleep(CALL_TIMEOUT).await;
                 warn_if_cut_off(old, &self.names);
             }
         };
