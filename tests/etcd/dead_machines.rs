@@ -12,7 +12,7 @@ use tenure::testing::Etcd;
 use tenure::{Health, Session, SessionBuilder};
 use tokio::time::Instant;
 
-use crate::common::proxy::{self, Link};
+use crate::common::proxy::{self, Link, Mode};
 use crate::common::{LONG, TestResult, skip, soon, until};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -116,30 +116,66 @@ async fn a_session_notices_that_the_machine_of_a_hanging_etcd_was_reset() -> Tes
     .await
 }
 
-/// While a dead connection keeps a search open, the name is looked up only every 5 s.
-#[tokio::test]
-#[ignore = "long, and measures time"]
-async fn a_session_gives_up_a_dead_node_and_follows_its_name() -> TestResult {
-    in_namespaces(async {
+/// A session whose endpoint is a name. That leads to a proxy at first, which stands for etcd's old node.
+struct Moving {
+    etcd: Etcd,
+    old: SocketAddr,
+    link: Link,
+    session: Session,
+}
+
+impl Moving {
+    async fn start() -> TestResult<Self> {
         let etcd = Etcd::start().await?;
         let new: SocketAddr = etcd.endpoints()[0].parse()?;
         let old = SocketAddr::from(([127, 0, 0, 2], new.port()));
         let listener = TcpListener::bind(old)?;
         listener.set_nonblocking(true)?;
-        tokio::spawn(proxy::serve(listener, new, |_| ready(Link::new())));
+        let link = Link::new();
+        let over = link.clone();
+        tokio::spawn(proxy::serve(listener, new, move |_| ready(over.clone())));
         let hosts = etcd.dir().join("hosts");
-        fs::write(&hosts, format!("{} etcd.test\n", old.ip()))?;
+        fs::write(&hosts, "127.0.0.2 etcd.test\n")?;
         sh(&format!("mount --bind '{}' /etc/hosts", hosts.display()));
         let session =
             SessionBuilder::connect(format!("etcd.test:{}", new.port())).ttl(TTL).patience(LONG).open().await?;
+        Ok(Self { etcd, old, link, session })
+    }
 
+    async fn follows_the_name_within(&self, limit: Duration) -> TestResult {
+        fs::write(self.etcd.dir().join("hosts"), "127.0.0.1 etcd.test\n")?;
+        holds_within(&self.session, limit).await
+    }
+}
+
+/// The old node's kernel still answers, so the search stays open for 30 s.
+#[tokio::test]
+#[ignore = "long, and measures time"]
+async fn a_session_follows_the_name_of_a_node_that_hangs() -> TestResult {
+    in_namespaces(async {
+        let moving = Moving::start().await?;
+        moving.link.set(Mode::Freeze);
+        until_lost(&moving.session).await?;
+        // Meanwhile a search of the recovery has begun.
+        assert!(moving.session.client().get("key", None).await.is_err());
+        moving.follows_the_name_within(10 * SECOND).await
+    })
+    .await
+}
+
+/// While a dead connection keeps a search open, the name is looked up only every 5 s.
+#[tokio::test]
+#[ignore = "long, and measures time"]
+async fn a_session_gives_up_a_dead_node_and_follows_its_name() -> TestResult {
+    in_namespaces(async {
+        let moving = Moving::start().await?;
+        let old = moving.old;
         drop_packets_from(old);
         let died = Instant::now();
         until("the connection has ended", async || sh(&format!("ss -tnH state established dst {old}")).is_empty())
             .await;
         assert!((TTL..16 * SECOND).contains(&died.elapsed()), "it has taken {:?}", died.elapsed());
-        fs::write(&hosts, format!("{} etcd.test\n", new.ip()))?;
-        holds_within(&session, 5 * SECOND).await
+        moving.follows_the_name_within(5 * SECOND).await
     })
     .await
 }
