@@ -8,7 +8,25 @@
 //! 2. A request is still repeated if it has failed, or if it is [probably lost](super::exchange).
 //! 3. A connection is patient, too, but only while all sessions on it recover.
 //!
-//! `session/renewal/next_lease.rs` says when a recovery begins and ends.
+//! `session/renewal/next_lease.rs` says when a recovery begins and ends. The [kernel](super::tcp_limits) still ends a
+//! connection that is dead.
+//!
+//! [`patiently`] applies the first rule. These files have rules of their own:
+//!
+//! | file | during a recovery | without that |
+//! |---|---|---|
+//! | `grant.rs` | a grant is not hedged | a fleet on its users' clients floods etcd with copies |
+//! | `next_lease.rs` | an empty write goes in the place of a hedge, and a prompt answer ends the recovery | a request that has met a hanging member is awaited for 30 s |
+//! | `next_lease.rs` | that write waits while renewals are late | each session adds several writes to the overload |
+//! | `streams.rs` | the time of a late grant does not count as silence | each session opens more renewal streams at once |
+//! | `health.rs` | a member that has just answered slowly causes no search | the searches keep etcd overloaded |
+//! | `health.rs` | a write is sent again if etcd has a new leader | no search finds it lost, and etcd says so only after 7 s |
+//! | `pings.rs` | a late ping ends no connection | a fleet opens its connections and watches again during the overload |
+//! | `dial.rs` | a silent balancer is dialled rarely | a fleet behind it does not come back |
+//! | `hanging.rs` | a token is checked more rarely | a fleet with passwords comes back later |
+//! | `search.rs` | names are resolved again | a hanging member hides its new address for 30 s |
+//! | `search.rs` | an address that has failed is dialled again soon | a hanging member hides a restarted one for up to 5 s |
+//! | `links.rs` | a request stops waiting for the search | the user's own requests take 30 s |
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};
