@@ -264,7 +264,7 @@ impl Error {
     ///
     /// let session = loop {
     ///     match Session::connect(&endpoints).await {
-    ///         Err(error) if error.is_transient() => eprintln!("waiting: {error}"),
+    ///         Err(error) if error.is_transient() => tracing::warn!("waiting: {error}"),
     ///         opened => break opened?,
     ///     }
     ///     tokio::time::sleep(Duration::from_secs(1)).await;

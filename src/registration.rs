@@ -30,7 +30,7 @@ use crate::telemetry::warn_of_repeated_namespace;
 /// let registration = session.register("services/search/10.0.0.7:8080", r#"{"zone":"a"}"#).await?;
 /// // No `?` here: `update` fails in an outage, and a return would drop the registration.
 /// if let Err(error) = registration.update(r#"{"zone":"a","draining":true}"#).await {
-///     eprintln!("the new value is not confirmed: {error}");
+///     tracing::warn!("the new value is not confirmed: {error}");
 /// }
 /// registration.withdraw().await?;
 /// # session.close().await?;
