@@ -97,12 +97,17 @@ async fn a_session_notices_that_the_machine_of_a_hanging_etcd_was_reset() -> Tes
     in_namespaces(async {
         let etcd = Etcd::start().await?;
         let at: SocketAddr = etcd.endpoints()[0].parse()?;
-        let session = SessionBuilder::connect(etcd.endpoints()).ttl(TTL).patience(LONG).open().await?;
+        let session = SessionBuilder::connect(etcd.endpoints()).patience(LONG).open().await?;
+        // Otherwise the address could be that of a balancer, which is dialled again and again.
+        let listed = async || etcd.metric(0, "grpc_server_handled_total", r#"grpc_method="MemberList""#).await.unwrap();
+        let before = listed().await;
+        until("the session knows the member", async || listed().await > before).await;
+        holds_within(&session, LONG).await?;
         etcd.pause(0)?;
         until_lost(&session).await?;
         let sent_ago = format!("ss -tniH state established dst {at} | grep -o 'lastsnd:[0-9]*' | cut -d: -f2");
-        until("a connection has sent its health check and its ping", async || {
-            sh(&sent_ago).lines().map(|millis| millis.parse::<u64>().unwrap()).max() > Some(5_500)
+        until("all requests and pings have left", async || {
+            sh(&sent_ago).lines().map(|millis| millis.parse::<u64>().unwrap()).min() > Some(5_500)
         })
         .await;
 
