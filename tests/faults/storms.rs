@@ -3,9 +3,9 @@
 //!
 //! 1. Valid holds exclude each other, and come in the order of their tokens. No waiter fails, each limit is kept, and no
 //!    fenced write is applied twice, or after the next hold has begun. A dropped request still arrives. Work runs only
-//!    under a valid hold, however it behaves.
+//!    under a valid hold, however it behaves. A number is held after its cooldown, and no session follows itself.
 //! 2. A hold is lost only for a reason that the storm can cause.
-//! 3. After the storm, every call completes and every service works.
+//! 3. After the storm, every call completes and every service works. All observers, viewers and roles show the leader.
 //! 4. Open sessions that do nothing have only their lease, their session key and its watch.
 //!    Closed sessions leave nothing.
 //!

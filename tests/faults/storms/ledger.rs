@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::SystemTime;
 
-use tenure::{Error, FencingToken, Guard, Loss};
+use tenure::{Error, FencingToken, Guard, Loss, Number, Role};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -37,8 +37,10 @@ pub(super) struct Ledger {
     /// The last fault has ended.
     pub(super) calm: CancellationToken,
     pub(super) shutdown: CancellationToken,
-    /// The keys that the observer of each session has seen last.
+    /// The keys that each observer has seen last.
     pub(super) seen: Mutex<HashMap<String, Vec<String>>>,
+    /// The last role of each session.
+    roles: Mutex<HashMap<String, Role>>,
     holds: Mutex<Vec<(Weak<Hold>, u32)>>,
     /// The largest token so far, for each name and share.
     tokens: Mutex<HashMap<(String, u32), FencingToken>>,
@@ -106,6 +108,30 @@ impl Ledger {
             assert!(taken <= ALL, "{} holds without room", hold.key());
             self.check_order(&hold, share);
         }
+    }
+
+    /// Checks that a number which `take` has just returned is held, and by nobody else. Then releases it.
+    pub(super) fn check_number(&self, number: Number) {
+        assert!(number.is_valid(), "{} is returned after its loss", number.key());
+        self.enter(Arc::new(number), ALL);
+    }
+
+    /// Records a role, and checks that the session does not follow itself. A candidate's value is its identity.
+    pub(super) fn note_role(&self, identity: &str, role: Role) {
+        if let Role::Following(Some(leader)) = &role {
+            assert_ne!(leader.value(), identity.as_bytes(), "a session follows its own key {}", leader.key());
+        }
+        self.roles.lock().unwrap().insert(identity.to_owned(), role);
+    }
+
+    /// Returns how many sessions have the role that fits this term.
+    pub(super) fn roles_that_fit(&self, term: &Guard) -> usize {
+        let fits = |role: &&Role| match role {
+            Role::Leading(token) => *token == term.token(),
+            Role::Following(Some(leader)) => leader.key() == term.key() && leader.token() == term.token(),
+            Role::Following(None) | Role::Unknown => false,
+        };
+        self.roles.lock().unwrap().values().filter(fits).count()
     }
 
     /// Checks that no hold with a later token came first, unless there is room for both.

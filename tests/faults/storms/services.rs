@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tenure::etcd_client::Client;
-use tenure::{Error, Health, Leadership, Observation, Partition, ScheduledSlot, Session};
+use tenure::{Error, Health, Leadership, Observation, Observations, Partition, Role, ScheduledSlot, Session, Viewer};
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
@@ -33,6 +34,7 @@ pub(super) const SERVICES: [Service; 6] = {
 
 const NAME: &str = "service";
 const GRACE: Duration = Duration::from_millis(500);
+const COOLDOWN: Duration = Duration::from_secs(2);
 const PERIOD: Duration = Duration::from_secs(3);
 
 pub(super) async fn serve(service: Service, manner: Manner, session: Session, ledger: Arc<Ledger>) {
@@ -42,20 +44,27 @@ pub(super) async fn serve(service: Service, manner: Manner, session: Session, le
     match service {
         Service::Leader => {
             let election = session.election(NAME).priority(identity.parse().unwrap()).min_term(Duration::from_secs(1));
-            let leaders = election.observe().await.unwrap().map(|seen| match seen.unwrap() {
-                Observation::Leader(leader) => vec![leader.key().to_owned()],
-                Observation::Vacant => vec![],
-            });
+            let observed = leaders(election.observe().await.unwrap());
+            // It shares the faults of the session's connection.
+            let viewed = leaders(Viewer::new(session.client()).observe(NAME).await.unwrap());
+            let viewer = format!("viewer {identity}");
             let work = |term: Arc<Leadership>| async move {
                 ledger.enter(term.clone(), ALL);
                 manner.work(&term, term.ending(), ledger).await;
             };
             let leading = async {
-                while let Err(error) = election.clone().grace(GRACE).run("", shutdown.clone(), work).await {
+                while let Err(error) =
+                    election.clone().grace(GRACE).run(identity.to_owned(), shutdown.clone(), work).await
+                {
                     assert!(matches!(error, Error::Panicked { .. }), "{error}");
                 }
             };
-            tokio::join!(leading, observe(leaders, identity, ledger));
+            tokio::join!(
+                leading,
+                observe(observed, identity, ledger),
+                observe(viewed, &viewer, ledger),
+                follow(election.role(), identity, ledger)
+            );
         }
         Service::Partitions => {
             let work = |partition: Arc<Partition>| async move {
@@ -76,12 +85,18 @@ pub(super) async fn serve(service: Service, manner: Manner, session: Session, le
         }
         Service::Numbers => {
             let numbers = session.numbers(NAME, 2);
-            while !shutdown.is_cancelled() {
-                let working = numbers.with(async |number| manner.work(number, CancellationToken::new(), ledger).await);
-                if let Some(Ok(worked)) = shutdown.run_until_cancelled(AssertUnwindSafe(working).catch_unwind()).await {
-                    ledger.excuse(worked);
+            let holding = async {
+                while !shutdown.is_cancelled() {
+                    let working =
+                        numbers.with(async |number| manner.work(number, CancellationToken::new(), ledger).await);
+                    if let Some(Ok(worked)) =
+                        shutdown.run_until_cancelled(AssertUnwindSafe(working).catch_unwind()).await
+                    {
+                        ledger.excuse(worked);
+                    }
                 }
-            }
+            };
+            tokio::join!(holding, cool_numbers(&session, ledger));
         }
         Service::Group => {
             let member = session.group(NAME).join("outdated").await.unwrap();
@@ -109,6 +124,28 @@ pub(super) async fn check_losses(session: Session, ledger: Arc<Ledger>) {
     }
 }
 
+/// Takes one number after the other, so that most faults meet a cooldown.
+async fn cool_numbers(session: &Session, ledger: &Ledger) {
+    let pool = session.numbers("cooling", 2).cooldown(COOLDOWN);
+    while let Some(number) = ledger.shutdown.run_until_cancelled(pool.take()).await {
+        ledger.check_number(number.unwrap());
+    }
+}
+
+async fn follow(mut role: watch::Receiver<Role>, identity: &str, ledger: &Ledger) {
+    while let Some(changed) = ledger.shutdown.run_until_cancelled(role.changed()).await {
+        changed.expect("the session is open");
+        ledger.note_role(identity, role.borrow_and_update().clone());
+    }
+}
+
+fn leaders(observations: Observations) -> impl Stream<Item = Vec<String>> + Unpin {
+    observations.map(|seen| match seen.unwrap() {
+        Observation::Leader(leader) => vec![leader.key().to_owned()],
+        Observation::Vacant => vec![],
+    })
+}
+
 async fn observe(mut stream: impl Stream<Item = Vec<String>> + Unpin, identity: &str, ledger: &Ledger) {
     while let Some(seen) = ledger.shutdown.run_until_cancelled(stream.next()).await {
         let mut keys = seen.expect("the session is open");
@@ -118,7 +155,7 @@ async fn observe(mut stream: impl Stream<Item = Vec<String>> + Unpin, identity: 
 }
 
 impl Service {
-    /// Returns whether etcd, the holders and the observers agree, and nothing is missing.
+    /// Returns whether etcd, the holders, the observers and the roles agree, and nothing is missing.
     pub(super) async fn works(self, client: &Client, ledger: &Ledger) -> bool {
         let Some(mut found) = records(client).await else { return false };
         found.retain(|kv| kv.key_str().unwrap().contains(NAME) && kv.value() != b"outdated");
@@ -126,14 +163,19 @@ impl Service {
         let held: Vec<_> = ledger.valid().iter().map(|(hold, _)| hold.key().to_owned()).collect();
         let names: HashSet<_> = ledger.valid().iter().map(|(hold, _)| hold.name().to_owned()).collect();
         let working = ledger.working.lock().unwrap().clone();
-        let all_see = |keys| ledger.seen.lock().unwrap().values().filter(|seen| *seen == keys).count() == SESSIONS;
+        let observers_of = |keys| ledger.seen.lock().unwrap().values().filter(|seen| *seen == keys).count();
         held.iter().all(|key| keys.contains(key))
             && match self {
-                Self::Leader => held.len() == 1 && all_see(&held),
+                // Each session has an observer and a viewer.
+                Self::Leader => {
+                    held.len() == 1
+                        && observers_of(&held) == 2 * SESSIONS
+                        && ledger.valid().iter().all(|(term, _)| ledger.roles_that_fit(term) == SESSIONS)
+                }
                 Self::Partitions => held.len() == 4 && names.len() == 4,
                 Self::Schedule => ledger.last_slot.lock().unwrap().is_some_and(|(_, ended)| ended.elapsed() < PERIOD),
                 Self::Numbers => working.len() == 2 && working.iter().all(|(_, key)| keys.contains(key)),
-                Self::Group => keys.len() == SESSIONS && all_see(&keys),
+                Self::Group => keys.len() == SESSIONS && observers_of(&keys) == SESSIONS,
                 Self::Registration => keys.len() == SESSIONS,
             }
     }
