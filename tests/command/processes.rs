@@ -215,6 +215,29 @@ async fn the_command_dies_if_tenure_and_its_kill_helper_are_killed() -> TestResu
     .await
 }
 
+/// A supervisor sends SIGTERM to all processes of a service, and later kills only `tenure`.
+#[tokio::test]
+async fn a_step_dies_if_tenure_is_killed_after_sigterm_to_all() -> TestResult {
+    on_etcd(async |world: &World| {
+        let script = format!("trap '' TERM; echo $$; {}; read word", Left::IgnoresSigterm.script());
+        let mut script = Script::start(words(world, &format!("lock --ttl=120s {PATIENT} name")), &script)?;
+        let command = script.running.line().await?;
+        let step = script.running.line().await?;
+        let parent = script.running.child.id().ok_or("it has ended")?;
+        until("the kill helper is ready", async || helper_of(parent).is_some()).await;
+        let helper = helper_of(parent).ok_or("it has ended")?.as_raw_nonzero().to_string();
+        for process in [&helper, &step, &command, &parent.to_string()] {
+            signal("-TERM", process).await?;
+        }
+        assert!(lives(&step));
+
+        script.running.child.kill().await?;
+        until("the step has ended", async || !lives(&step)).await;
+        forget_all(world).await
+    })
+    .await
+}
+
 #[tokio::test]
 async fn no_command_begins_while_renewals_fail() -> TestResult {
     on_etcd(async |world: &World| {

@@ -372,3 +372,18 @@ async fn a_limit_is_kept_if_etcd_goes_away_during_the_wait() -> TestResult {
     })
     .await
 }
+
+/// While the claim waits for an answer, the command finds its own key in the queue. That key holds, and does not wait.
+#[tokio::test]
+async fn once_with_try_runs_a_free_slot_on_a_distant_etcd() -> TestResult {
+    on_etcd(async |world: &World| {
+        let detour = world.detour()?;
+        detour.link.set(Mode::LateAnswers(Duration::from_millis(100)));
+        let options = format!("--ttl=120s --dial-timeout=60s --command-timeout=60s --endpoints={}", detour.endpoint);
+        let ran = output(words(world, &format!("once name monday --try {options} -- echo ran"))).await?;
+        assert!(ran.status.success() && ran.stdout == b"ran\n", "{ran:?}");
+        assert!(is_recorded(world).await);
+        forget_all(world).await
+    })
+    .await
+}

@@ -385,6 +385,32 @@ async fn an_observer_of_a_quiet_election_skips_no_leader_after_a_compaction() ->
     Ok(())
 }
 
+/// While an observer waits for its first read, more changes arrive than its channel takes. If they were only dropped,
+/// it would report a leader that is gone, until it checks its silent watch after 10 s.
+#[tokio::test(start_paused = true)]
+async fn an_observer_that_falls_behind_its_stream_catches_up_at_once() -> TestResult {
+    const LATENCY: Duration = Duration::from_millis(100);
+    const LAST: usize = 1_100;
+    let (log, _listening) = debug_log();
+    let etcd = FakeEtcd::new();
+    let client = etcd.client().await?;
+    etcd.latency(LATENCY);
+    let mut observer = Viewer::new(client.clone()).observe("e").await?;
+    // etcd has created the watch, and the reply to the read is on its way.
+    tokio::time::sleep(LATENCY * 7 / 2).await;
+    etcd.latency(Duration::ZERO);
+    for value in 0..=LAST {
+        proclaim(&client, "e", value).await?;
+    }
+
+    let changed = tokio::time::Instant::now();
+    assert_eq!(next_value(&mut observer).await?, None);
+    while next_value(&mut observer).await? != Some(LAST) {}
+    assert!(changed.elapsed() < Duration::from_secs(1), "a former leader for {:?}", changed.elapsed());
+    assert!(log.written().contains("it moves to another stream"), "the channel has not overflowed");
+    Ok(())
+}
+
 async fn refused_logins(world: &World) -> f64 {
     let metrics = world.etcd.metrics(0).await.expect("etcd answers");
     let is_refusal = |line: &&str| line.contains("\"Authenticate\"") && line.contains("\"InvalidArgument\"");

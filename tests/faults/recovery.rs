@@ -1,12 +1,15 @@
 //! A session that has lost its lease waits for slow answers. Its callers keep their limits.
 
+use std::future::pending;
 use std::time::Duration;
 
+use tenure::etcd_client::{Client, ConnectOptions};
 use tenure::testing::FakeEtcd;
-use tenure::{Health, Session};
+use tenure::{Health, Role, Session};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
-use crate::common::{TestResult, World, opened, soon};
+use crate::common::{TestResult, World, opened, secured, soon};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(10);
@@ -67,8 +70,50 @@ async fn the_users_own_requests_keep_their_limit() -> TestResult {
 
     let begun = Instant::now();
     assert!(soon("it fails", session.client().get("key", None)).await.is_err());
-    assert!(begun.elapsed() < 2 * TTL, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < 6 * SECOND, "{:?} with a limit of 5 s", begun.elapsed());
     world.etcd.resume(0)?;
     soon("a lock", session.mutex("name").with(async |_| ())).await?;
+    Ok(())
+}
+
+/// This client has no time limit. The limit of the fake's client would hide that the session has none.
+#[tokio::test]
+async fn a_read_keeps_its_limit_on_a_client_that_has_none() -> TestResult {
+    let world = World::start().await?;
+    let client = Client::connect(world.etcd.endpoints(), Some(secured::secure(ConnectOptions::new()))).await?;
+    let session = opened(|| Session::builder(client.clone()).ttl(2 * SECOND)).await?;
+    world.etcd.pause(0)?;
+    until_lost(&session).await?;
+
+    let begun = Instant::now();
+    assert!(soon("it fails", session.election("name").leader()).await.is_err());
+    assert!(begun.elapsed() < 4 * SECOND, "{:?} with a limit of 1 s", begun.elapsed());
+    Ok(())
+}
+
+/// A restart of etcd extends the lost lease, so its key still leads. The replica would forward requests to itself.
+#[tokio::test(start_paused = true)]
+async fn a_replica_does_not_follow_its_own_key_of_a_lost_lease() -> TestResult {
+    for outage in (0..10).map(|seconds| seconds * SECOND) {
+        let etcd = FakeEtcd::new();
+        etcd.latency(Duration::from_millis(5));
+        let session = etcd.session(TTL).await?;
+        let election = session.election("name");
+        let mut role = election.role();
+        tokio::spawn(election.run("own address", CancellationToken::new(), |_| pending()));
+        soon("it leads", role.wait_for(|role| matches!(role, Role::Leading(_)))).await?;
+        // The role's observer sees the key meanwhile.
+        sleep(SECOND).await;
+        etcd.kill();
+        until_lost(&session).await?;
+        soon("the term ends", role.wait_for(|role| *role == Role::Unknown)).await?;
+        sleep(outage).await;
+
+        etcd.restart();
+        let knows_a_leader = |role: &Role| matches!(role, Role::Leading(_) | Role::Following(Some(_)));
+        let next = soon("a leader", role.wait_for(knows_a_leader)).await?.clone();
+        assert!(matches!(next, Role::Leading(_)), "{next:?} after {outage:?}");
+        session.close().await?;
+    }
     Ok(())
 }

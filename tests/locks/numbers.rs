@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, on_both, on_etcd, soon};
+use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Number, NumberPool, Session};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -109,6 +109,29 @@ async fn the_number_of_a_frozen_holder_is_used_again_after_its_end_and_the_coold
         Ok(())
     })
     .await
+}
+
+/// Another replica holds the number by the end of the cooldown.
+#[tokio::test(start_paused = true)]
+async fn a_number_that_is_lost_in_its_cooldown_is_not_returned() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let (session, other) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+    let cooldown = 10 * SECOND;
+    let is_queued = async |name| other.mutex(name).queue().await.is_ok_and(|queue| !queue.is_empty());
+    let mut cooling = taking(&session.numbers("id", 1).cooldown(cooldown));
+    until("the cooldown has begun", async || is_queued("id/0").await).await;
+    let waiting = taking(&other.numbers("id", 1));
+    until("the other replica waits", async || is_queued("id").await).await;
+
+    etcd.expire(session.lease_id());
+    let held = soon("the other replica holds", waiting).await??;
+    assert!(timeout(2 * cooldown, &mut cooling).await.is_err(), "both have the number");
+
+    let released = Instant::now();
+    held.unlock().await?;
+    assert!(soon("its turn", cooling).await??.is_valid());
+    assert!(released.elapsed() >= cooldown);
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]
