@@ -114,6 +114,10 @@ impl StatusSwap {
         let lease = kept_lease.unwrap_or_else(random_id);
         if kept_lease.is_none() {
             status.expires = needed.plus(needed.since(self.now) / LEASE_SLACK_DIVISOR);
+            if status.next().is_some() {
+                // A run by hand may have a shorter `keep` than the schedule.
+                status.expires = status.expires.max(before.expires);
+            }
             let ttl = status.expires.since(self.now).max(least_ttl(&status));
             self.unused.push(lease);
             self.records.grant(lease, ttl).await?;

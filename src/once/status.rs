@@ -146,7 +146,8 @@ impl JobStatus {
         lapses
     }
 
-    /// A try begins under the job's lock. `window` is that of its slot, in a schedule.
+    /// A try begins under the job's lock. `window` is that of its slot, in a schedule. A run by hand has none, and
+    /// leaves `next` alone: a schedule that has died stays overdue.
     pub(super) fn begin(&mut self, new: &JobTry, window: Option<Window>) -> Vec<Lapse> {
         let now = new.started;
         let mut lapses = Vec::new();
@@ -157,9 +158,6 @@ impl JobStatus {
                 // The period may have become shorter.
                 self.next = window.next.map(Date::from);
             }
-        } else {
-            // A run by hand leaves the schedule alone. If that is overdue, the job may not have one any more.
-            self.next = self.next.filter(|next| *next > now);
         }
         if self.last_try.as_ref().is_none_or(|last| last.token != new.token) {
             self.last_try = Some(new.clone());
