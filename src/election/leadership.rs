@@ -29,8 +29,8 @@ pub struct Leadership {
     pub(super) transferring: tokio::sync::Mutex<()>,
     /// A candidate with a higher priority was made the next in the queue.
     pub(super) is_outranked: AtomicBool,
-    /// Why [`end_for`](Self::end_for) has fired `ending`.
-    pub(super) end_reason: OnceLock<EndReason>,
+    /// Why `ending` has fired. A shutdown leaves it empty, since it fires `ending` as the parent of that token.
+    pub(super) end_reason: Arc<OnceLock<EndReason>>,
     /// The session remembers for so long that the name is that of an election.
     _view: Arc<QueueView>,
 }
@@ -44,10 +44,19 @@ pub(super) enum EndReason {
     StepDown,
     Priority,
     Jeopardy,
+    /// The hold has ended under the work. If it was lost, the log has the loss instead.
     Transfer,
 }
 
 impl EndReason {
+    /// Fires `ending`, and records this as the `first` reason unless `ending` has fired before.
+    fn fire(self, ending: &CancellationToken, first: &OnceLock<Self>) {
+        if !ending.is_cancelled() {
+            let _ = first.set(self);
+        }
+        ending.cancel();
+    }
+
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::Returned => "returned",
@@ -73,19 +82,24 @@ impl Leadership {
         let mut health = guard.session().health();
         // Fires however the task ends: with its runtime, at the worst.
         let fires = ending.clone().drop_guard();
-        // A term that begins while renewals fail may still be a good one.
-        let fails = async move {
-            let _ = health.wait_for(Health::is_safe).await;
-            let _ = health.wait_for(|health| !health.is_safe()).await;
-            drop(fires);
-            std::future::pending().await
-        };
+        let end_reason = Arc::new(OnceLock::new());
+        let first = end_reason.clone();
+        let token = ending.clone();
         let leading = Counted::term(guard.name());
         guard.session().core().spawn(async move {
+            // A term that begins while renewals fail may still be a good one.
+            let fails = async {
+                let _ = health.wait_for(Health::is_safe).await;
+                let _ = health.wait_for(|health| !health.is_safe()).await;
+                EndReason::Jeopardy.fire(&token, &first);
+                std::future::pending().await
+            };
             tokio::select! {
                 () = ended => drop(leading),
                 () = fails => {}
             }
+            EndReason::Transfer.fire(&token, &first);
+            drop(fires);
         });
         share_woken_task();
         let key = KeyWriter::existing(guard.key().to_owned(), guard.token().0, guard.lease());
@@ -97,16 +111,13 @@ impl Leadership {
             proclaimed,
             transferring: tokio::sync::Mutex::default(),
             is_outranked: AtomicBool::new(false),
-            end_reason: OnceLock::new(),
+            end_reason,
         }
     }
 
     /// Fires `ending`. If that has fired before, the term ends for another reason.
     pub(super) fn end_for(&self, reason: EndReason) {
-        if !self.ending.is_cancelled() {
-            let _ = self.end_reason.set(reason);
-        }
-        self.ending.cancel();
+        reason.fire(&self.ending, &self.end_reason);
     }
 
     /// Returns a token that is cancelled when the term is about to end. Give it to tasks that must not outlive the

@@ -308,14 +308,18 @@ impl Election {
             self.shared.term.send_replace(Arc::downgrade(term));
             work(term.clone()).await
         };
-        let runner = Runner::under(term).ending(&term.ending).grace(self.grace);
+        let trouble = |term: &Leadership| if term.is_valid() { EndReason::Jeopardy } else { EndReason::Transfer };
+        let troubled = term.clone();
+        let note = move || troubled.end_for(trouble(&troubled));
+        let runner = Runner::under(term).ending(&term.ending).grace(self.grace).on_trouble(note);
         let outcome = runner.run(Box::pin(work)).await;
         let reason = match outcome {
             WorkEnd::Panicked(_) => EndReason::Panic,
-            _ if !term.is_valid() => EndReason::Transfer,
+            WorkEnd::Finished(_) if !term.is_valid() => EndReason::Transfer,
             WorkEnd::Finished(_) => EndReason::Returned,
             WorkEnd::Heeded(_) | WorkEnd::Dropped => {
-                let otherwise = if shutdown.is_cancelled() { EndReason::Shutdown } else { EndReason::Jeopardy };
+                // The work can end in trouble before any task has recorded that.
+                let otherwise = if shutdown.is_cancelled() { EndReason::Shutdown } else { trouble(term) };
                 term.end_reason.get().copied().unwrap_or(otherwise)
             }
         };

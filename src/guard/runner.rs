@@ -14,6 +14,7 @@ use std::future::{Future, pending, poll_fn, ready};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::{Pin, pin};
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -55,6 +56,7 @@ pub(crate) struct Runner<'a> {
     guards: &'a [Guard],
     stop: Stop<'a>,
     grace: Duration,
+    on_trouble: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 /// What begins the grace period of the work.
@@ -72,13 +74,20 @@ impl<'a> Runner<'a> {
     }
 
     pub(crate) fn under_all(guards: &'a [Guard]) -> Self {
-        Self { guards, stop: Stop::Never, grace: Duration::ZERO }
+        Self { guards, stop: Stop::Never, grace: Duration::ZERO, on_trouble: None }
     }
 
     /// Sets the token that tells the work to end, and begins the grace period. The runner cancels it in jeopardy and at
     /// a loss. Make it a child of the shutdown token: then no work sees the shutdown before its `ending` has fired.
     pub(crate) fn ending(mut self, ending: &'a CancellationToken) -> Self {
         self.stop = Stop::Ending(ending);
+        self
+    }
+
+    /// Sets what the runner calls just before it fires `ending` for jeopardy or the end of a hold. If `ending` has
+    /// fired before, there is no call.
+    pub(crate) fn on_trouble(mut self, note: impl Fn() + Send + Sync + 'static) -> Self {
+        self.on_trouble = Some(Arc::new(note));
         self
     }
 
@@ -154,11 +163,15 @@ impl<'a> Runner<'a> {
         let session = &self.guards[0].session;
         let mut health = session.health();
         let ended = any_ended(self.guards);
+        let on_trouble = self.on_trouble.clone();
         session.core().spawn(async move {
             tokio::select! {
                 () = ending.cancelled() => {}
                 () = ended => {}
                 _ = health.wait_for(|health| !health.is_safe()) => {}
+            }
+            if let Some(note) = on_trouble.filter(|_| !ending.is_cancelled()) {
+                note();
             }
             ending.cancel();
         });

@@ -62,3 +62,45 @@ async fn each_end_of_a_term_has_its_reason() -> TestResult {
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_first_reason_counts() -> TestResult {
+    for reasons in [
+        ["jeopardy", "shutdown"],
+        ["shutdown", "jeopardy"],
+        ["jeopardy", "transfer"],
+        ["shutdown", "transfer"],
+        ["transfer", "shutdown"],
+    ] {
+        let (log, _listening) = Log::of_thread();
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(TTL).await?;
+        let election = session.election("office").grace(2 * TTL);
+        let other = Session::builder(etcd.client().await?).identity("other").open().await?.election("office");
+        let shutdown = CancellationToken::new();
+        let running = tokio::spawn(election.clone().run("", shutdown.clone(), |_| pending()));
+        until("it leads", async || election.term().is_some()).await;
+        let term = election.term().unwrap();
+        let _ticket = other.enqueue("").await?;
+
+        for reason in reasons {
+            match reason {
+                "shutdown" => shutdown.cancel(),
+                "transfer" => term.transfer_to("other").await?,
+                _ => {
+                    etcd.disconnect(&session);
+                    session.health().wait_for(|health| !health.is_safe()).await?;
+                    etcd.reconnect(&session);
+                    session.health().wait_for(tenure::Health::is_safe).await?;
+                }
+            }
+        }
+        term.lost().await;
+        until("it resigns", async || log.written().contains("resigned")).await;
+        let written = log.written();
+        let line = written.lines().find(|line| line.contains("resigned")).unwrap();
+        assert!(line.contains(&format!("\"{}\"", reasons[0])), "{reasons:?}: {line}");
+        running.abort();
+    }
+    Ok(())
+}

@@ -361,3 +361,35 @@ async fn work_that_asks_how_late_it_is_passes_under_a_paused_clock() -> TestResu
     assert_eq!(begun, [0, 1, 2, 3].map(|days| time("00:00") + days * DAY));
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_run_by_hand_hides_no_missed_slots() -> TestResult {
+    let etcd = etcd_at("03:00");
+    run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?;
+    sleep(HOUR).await;
+    // As `tenure once --keep 1s` does it.
+    report(&etcd).await?.keep(SECOND).keep_success(DAY).run("by hand", || async {}).await?;
+    sleep(3 * HOUR).await;
+    assert_eq!(status(etcd.client().await?).await?.next(), Some(time("04:00")));
+    assert_eq!(run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?.1, ["04:00-07:00"]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_that_jeopardy_has_ended_is_not_blamed_on_a_later_shutdown() -> TestResult {
+    let etcd = &etcd_at("03:00");
+    let session = &etcd.session(10 * SECOND).await?;
+    let shutdown = &CancellationToken::new();
+    let schedule = session.once("report").grace(MINUTE).claim_every(HOUR)?;
+    let running = schedule.run(shutdown.clone(), |slot| async move {
+        etcd.disconnect(session);
+        slot.ending().cancelled().await;
+        etcd.reconnect(session);
+        shutdown.cancel();
+        session.health().wait_for(tenure::Health::is_safe).await.map(drop)
+    });
+    running.await?;
+    let status = status(etcd.client().await?).await?;
+    assert_eq!(status.last_try().ok_or("no try")?.error(), Some("renewals were failing"));
+    Ok(())
+}

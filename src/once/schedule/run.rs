@@ -4,6 +4,7 @@ use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use tokio::time::sleep;
@@ -26,6 +27,8 @@ pub struct ScheduledSlot {
     slot: Slot,
     due: SystemTime,
     ending: CancellationToken,
+    /// Failing renewals have fired `ending`, before any shutdown.
+    is_ended_by_jeopardy: AtomicBool,
 }
 
 impl ScheduledSlot {
@@ -118,7 +121,9 @@ impl Schedule<'_> {
         E: fmt::Display,
     {
         while let Some(slot) = self.next_before(&shutdown).await? {
-            let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace);
+            let troubled = slot.clone();
+            let note = move || troubled.is_ended_by_jeopardy.store(troubled.is_valid(), Ordering::Relaxed);
+            let runner = Runner::under(&slot).ending(&slot.ending).grace(self.job.grace).on_trouble(note);
             let working = own_shutdown::notice(&slot.ending, async { work(slot.clone()).await.map_err(text) });
             let outcome = match runner.run(Box::pin(working)).await {
                 WorkEnd::Finished((result, _)) | WorkEnd::Heeded((result, OwnShutdown::InLastPoll)) => {
@@ -155,7 +160,9 @@ impl Schedule<'_> {
             () = shutdown.cancelled() => None,
             next = self.next() => log_failure(self.job.mutex.name(), next)?,
         };
-        Ok(next.map(|(due, slot)| Arc::new(ScheduledSlot { slot, due, ending: shutdown.child_token() })))
+        Ok(next.map(|(due, slot)| {
+            Arc::new(ScheduledSlot { slot, due, ending: shutdown.child_token(), is_ended_by_jeopardy: false.into() })
+        }))
     }
 }
 
@@ -178,7 +185,7 @@ async fn settle(
             recorded => return recorded,
         },
         WorkEnd::Panicked(panic) => Error::Panicked { message: panic.message() }.to_string(),
-        outcome if shutdown.is_cancelled() => {
+        outcome if shutdown.is_cancelled() && !scheduled.is_ended_by_jeopardy.load(Ordering::Relaxed) => {
             let error = match outcome {
                 WorkEnd::Finished(result) | WorkEnd::Heeded(result) => result.err(),
                 WorkEnd::Dropped | WorkEnd::Panicked(_) => None,
