@@ -13,6 +13,7 @@ mod guide;
 mod jobs;
 mod kine;
 mod messages;
+mod namespaces;
 mod operations;
 mod permissions;
 mod processes;

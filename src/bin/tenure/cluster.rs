@@ -6,6 +6,7 @@
 //! | [`queues`] | Which keys form a queue, and who holds? |
 //! | [`removal`] | Which command removes a key? |
 //! | [`sessions`] | Who owns a lease, and which priority has a candidate? |
+//! | [`namespaces`] | Which namespaces can a name belong to? |
 //! | [`pools`] | Which queues form a pool of numbers? |
 //! | [`jobs`] | What became of a job? |
 //! | [`partitions`] | Who is in a group, and who has which partition? |
@@ -13,6 +14,7 @@
 
 pub(crate) mod jobs;
 pub(crate) mod live;
+pub(crate) mod namespaces;
 pub(crate) mod partitions;
 pub(crate) mod pools;
 pub(crate) mod queues;

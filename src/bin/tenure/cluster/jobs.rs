@@ -8,7 +8,9 @@ use serde::Serialize;
 use tenure::etcd_client::KeyValue;
 use tenure::{JobStatus, JobTry};
 
-use super::queues::Place;
+use super::namespaces::Spelling;
+use super::queues::{KeyPrefix, Place};
+use super::removal::removal;
 use super::sessions::Sessions;
 
 /// The kind of a job's line.
@@ -18,11 +20,14 @@ pub(crate) const JOB: &str = "job";
 const OVERDUE_SLOT_THRESHOLD: Duration = Duration::from_secs(60);
 
 /// The statuses of the jobs whose names begin with a prefix. Empty if this user may not read them.
+///
+/// A job of a namespace below ours has the name that its lock has here, such as `prod/report`.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     namespace: String,
     prefix: String,
-    statuses: BTreeMap<String, JobStatus>,
+    /// By name and namespace. Each name has at least one.
+    statuses: BTreeMap<String, BTreeMap<String, JobStatus>>,
     now: Option<SystemTime>,
 }
 
@@ -38,24 +43,38 @@ impl Jobs {
 
     /// Adds a key of the sessions. Other keys than statuses are ignored.
     pub(crate) fn put(&mut self, kv: &KeyValue) {
-        let Some(name) = self.name_of(kv) else { return };
-        match JobStatus::parse(kv.value()) {
-            Some(status) => self.statuses.insert(name.to_owned(), status),
-            None => self.statuses.remove(name),
-        };
+        let Some((name, namespace)) = self.name_of(kv) else { return };
+        let Some(status) = JobStatus::parse(kv.value()) else { return self.remove(kv) };
+        self.statuses.entry(name).or_default().insert(namespace.to_owned(), status);
     }
 
     pub(crate) fn remove(&mut self, kv: &KeyValue) {
-        if let Some(name) = self.name_of(kv) {
-            self.statuses.remove(name);
+        let Some((name, namespace)) = self.name_of(kv) else { return };
+        let Some(statuses) = self.statuses.get_mut(&name) else { return };
+        statuses.remove(namespace);
+        if statuses.is_empty() {
+            self.statuses.remove(&name);
         }
     }
 
-    fn name_of<'a>(&self, kv: &'a KeyValue) -> Option<&'a str> {
-        kv.key_str()
-            .ok()?
-            .strip_prefix(&Self::status_prefix(&self.namespace))
-            .filter(|name| name.starts_with(&self.prefix))
+    /// Returns the name under which a status is listed, and the namespace of its job.
+    fn name_of<'a>(&self, kv: &'a KeyValue) -> Option<(String, &'a str)> {
+        let KeyPrefix::Sessions(namespace) = KeyPrefix::of(&self.namespace, kv.key())? else { return None };
+        let short = kv.key_str().ok()?.strip_prefix(&Self::status_prefix(namespace))?;
+        let name = format!("{}{short}", &namespace[self.namespace.len()..]);
+        name.starts_with(&self.prefix).then_some((name, namespace))
+    }
+
+    /// Returns how the replicas in `namespace` call the job that is listed as `name`.
+    fn spelling<'a>(&self, name: &'a str, namespace: &'a str) -> Spelling<'a> {
+        Spelling { namespace, name: &name[namespace.len() - self.namespace.len()..] }
+    }
+
+    /// If only a namespace below ours has the job `name`, returns how its replicas call it.
+    pub(crate) fn elsewhere<'a>(&'a self, name: &'a str) -> Option<Spelling<'a>> {
+        let statuses = self.statuses.get(name).filter(|statuses| !statuses.contains_key(&self.namespace))?;
+        let (namespace, _) = statuses.iter().find(|(_, status)| !self.has_expired(status))?;
+        Some(self.spelling(name, namespace))
     }
 
     /// Sets the time.
@@ -67,22 +86,36 @@ impl Jobs {
         self.now.is_some_and(|now| status.has_expired(now))
     }
 
+    fn is_listed(&self, statuses: &BTreeMap<String, JobStatus>) -> bool {
+        statuses.values().any(|status| !self.has_expired(status))
+    }
+
     /// Returns the jobs whose status has expired, with the Unix time of their last success. They are not listed any
     /// more. Recurring jobs come first, so that generated names cannot displace them. Then the newest come first.
     pub(crate) fn former(&self) -> impl Iterator<Item = (u64, &str)> {
-        let mut expired: Vec<_> = self.statuses.iter().filter(|(_, status)| self.has_expired(status)).collect();
+        let unlisted = self.statuses.iter().filter(|(_, statuses)| !self.is_listed(statuses));
+        let mut expired: Vec<_> = unlisted
+            .filter_map(|(name, statuses)| Some((name, statuses.values().max_by_key(|status| status.succeeded())?)))
+            .collect();
         expired.sort_by_key(|(name, status)| Reverse((status.has_recurred(), status.succeeded(), *name)));
         expired.into_iter().filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.statuses.iter().filter(|(_, status)| !self.has_expired(status)).map(|(name, _)| name.as_str())
+        self.statuses.iter().filter(|(_, statuses)| self.is_listed(statuses)).map(|(name, _)| name.as_str())
     }
 
     /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
+    ///
+    /// If several namespaces have the job, one with a finding counts first, and then the one with the newest try.
     pub(crate) fn get(&self, name: &str, queue: &[Box<Place>], revision: i64) -> Option<JobReport> {
-        let status = self.statuses.get(name).filter(|status| !self.has_expired(status))?;
+        let statuses = self.statuses.get(name)?.iter().filter(|(_, status)| !self.has_expired(status));
+        let reports =
+            statuses.map(|(namespace, status)| self.report(self.spelling(name, namespace), status, queue, revision));
+        reports.max_by_key(|job| (job.finding().is_some(), job.last_try.as_ref().map(|last| last.token)))
+    }
 
+    fn report(&self, job: Spelling<'_>, status: &JobStatus, queue: &[Box<Place>], revision: i64) -> JobReport {
         // A try that has crashed writes no end. Only its key in the queue shows that it still runs.
         let is_held = |last: &JobTry| {
             i64::from(last.token()) > revision || queue.iter().any(|place| place.waiter.token() == last.token())
@@ -116,7 +149,7 @@ impl Jobs {
             last_try.as_ref().map_or(JobState::New, |last| last.outcome)
         };
 
-        Some(JobReport {
+        JobReport {
             state,
             done: status.done().map(str::to_owned),
             succeeded: status.succeeded().map(seconds),
@@ -124,7 +157,8 @@ impl Jobs {
             next: status.next().map(seconds),
             last_try,
             is_idle: queue.is_empty(),
-        })
+            key: Self::status_prefix(job.namespace) + job.name,
+        }
     }
 }
 
@@ -156,6 +190,9 @@ pub(crate) struct JobReport {
     /// Nobody runs it or waits for it.
     #[serde(skip)]
     pub(crate) is_idle: bool,
+    /// The key of its status.
+    #[serde(skip)]
+    key: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -215,6 +252,12 @@ impl JobReport {
         Some(what + &why.unwrap_or_default())
     }
 
+    /// For a job that is overdue: says how to end that, since only its schedule would.
+    pub(crate) fn advice(&self) -> Option<String> {
+        let removal = removal(self.key.as_bytes()).filter(|_| self.state == JobState::Overdue)?;
+        Some(format!("it is overdue until its schedule runs again; if it has no schedule any more: {removal}"))
+    }
+
     /// Returns all that is known, for people: each fact with its label.
     pub(crate) fn facts(&self) -> Vec<(&'static str, String)> {
         let last = self.last_try.as_ref();
@@ -261,7 +304,10 @@ mod tests {
                 "last_try": { "slot": at, "identity": "", "token": 1, "started": at },
             });
             let mut jobs = Jobs::default();
-            jobs.statuses.insert("job".into(), serde_json::from_value(status).unwrap());
+            jobs.statuses
+                .entry("job".into())
+                .or_default()
+                .insert(String::new(), serde_json::from_value(status).unwrap());
             jobs.get("job", &[], 0).unwrap().state
         };
         assert_eq!(state("2021-01-01T00:00:00Z", "2020-01-01T04:00:00Z"), JobState::GivenUp);
@@ -274,7 +320,10 @@ mod tests {
         let day = |day: u8| format!("2020-01-0{day}T00:00:00Z");
         for (name, last, before) in [("monthly", 2, Some(day(1))), ("older", 3, None), ("newer", 4, None)] {
             let status = serde_json::json!({ "expires": day(9), "succeeded": day(last), "succeeded_before": before });
-            jobs.statuses.insert(name.into(), serde_json::from_value(status).unwrap());
+            jobs.statuses
+                .entry(name.into())
+                .or_default()
+                .insert(String::new(), serde_json::from_value(status).unwrap());
         }
         jobs.tick(SystemTime::now());
         assert_eq!(jobs.former().map(|(_, name)| name).collect::<Vec<_>>(), ["monthly", "newer", "older"]);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tenure::Viewer;
 use tenure::etcd_client::{
@@ -13,6 +14,7 @@ use tenure::etcd_client::{
 use tonic::Status;
 
 use super::jobs::Jobs;
+use super::namespaces::Spelling;
 use super::queues::{Entries, KeyPrefix, Place, Queue};
 use super::sessions::Sessions;
 use super::snapshot::Snapshot;
@@ -73,13 +75,17 @@ impl Reader {
         let queues = self.queues_of(&keys, |kv| Place::of_key(kv, revision)).filter(|queue| scope.has(&queue.name));
         let queues = stream::iter(queues).map(read).buffered(AT_ONCE).try_collect().await?;
 
-        let mut sessions = self.sessions().await?;
+        // A namespace ends either within the prefix, or below it. In the second case, its keys were among those read.
+        let mut sessions = self.sessions(&scope.prefix).await?;
         let below: BTreeSet<_> = keys.iter().filter_map(|kv| self.namespace_of_session(kv)).collect();
-        for kv in self.ranges(below.into_iter().flat_map(Sessions::ranges).collect()).await? {
+        for kv in self.ranges(below.iter().copied().flat_map(Sessions::ranges).collect()).await? {
             sessions.put(&kv);
         }
-        let statuses = range_of(&format!("{}{}", Jobs::status_prefix(&self.namespace), scope.prefix));
-        Ok(Snapshot { revision, queues, sessions, jobs: self.jobs(&scope.prefix, statuses).await? })
+        let mut jobs = self.jobs(&scope.prefix, range_of).await?;
+        for kv in self.ranges(below.into_iter().map(|below| range_of(&Jobs::status_prefix(below))).collect()).await? {
+            jobs.put(&kv);
+        }
+        Ok(Snapshot { revision, queues, sessions, jobs })
     }
 
     /// Returns the keys that begin with `prefix`, without their values. Leaves out the keys of our namespace's
@@ -145,27 +151,41 @@ impl Reader {
 
     /// Returns the job `name`, if there is one.
     pub(crate) async fn job(&self, name: &str) -> Result<Jobs, Failure> {
-        let key = format!("{}{name}", Jobs::status_prefix(&self.namespace)).into_bytes();
-        self.jobs(name, key.clone()..after(&key)).await
+        self.jobs(name, only).await
     }
 
-    async fn jobs(&self, prefix: &str, statuses: Range<Vec<u8>>) -> Result<Jobs, Failure> {
+    /// Reads the statuses in our namespace, and in those that `prefix` begins with.
+    async fn jobs(&self, prefix: &str, range: fn(&str) -> Range<Vec<u8>>) -> Result<Jobs, Failure> {
+        let statuses = Spelling::all(prefix)
+            .map(|job| range(&format!("{}{}{}", self.namespace, Jobs::status_prefix(job.namespace), job.name)));
         let mut jobs = Jobs::new(&self.namespace, prefix);
-        for kv in unless_refused(self.range(statuses, Values::Bring).await)?.0 {
+        for kv in self.permitted(statuses).await? {
             jobs.put(&kv);
         }
         jobs.tick(SystemTime::now());
         Ok(jobs)
     }
 
-    pub(crate) async fn sessions(&self) -> Result<Sessions, Failure> {
+    /// Returns the sessions of our namespace, and of those that `prefix` begins with.
+    pub(crate) async fn sessions(&self, prefix: &str) -> Result<Sessions, Failure> {
+        let namespaces = Spelling::all(prefix).map(|spelling| format!("{}{}", self.namespace, spelling.namespace));
         let mut sessions = Sessions::default();
-        for range in Sessions::ranges(&self.namespace) {
-            for kv in unless_refused(self.range(range, Values::Bring).await)?.0 {
-                sessions.put(&kv);
-            }
+        for kv in self.permitted(namespaces.flat_map(|namespace| Sessions::ranges(&namespace))).await? {
+            sessions.put(&kv);
         }
         Ok(sessions)
+    }
+
+    /// Returns whether this user can see a session with `lease` in `namespace`, which need not be below ours.
+    pub(crate) async fn has_session(&self, namespace: &str, lease: i64) -> Result<bool, Failure> {
+        let key = format!("{}{lease:x}", Sessions::prefix(namespace));
+        Ok(!self.permitted([only(&key)]).await?.is_empty())
+    }
+
+    /// Reads a few ranges, each by itself, so that etcd refuses only those that the user may not read.
+    async fn permitted(&self, ranges: impl IntoIterator<Item = Range<Vec<u8>>>) -> Result<Vec<KeyValue>, Failure> {
+        let read = async |range| unless_refused(self.range(range, Values::Bring).await);
+        Ok(try_join_all(ranges.into_iter().map(read)).await?.into_iter().flat_map(|(found, _)| found).collect())
     }
 
     /// Reads many small ranges in few requests. Leaves out what etcd refuses.
@@ -277,6 +297,11 @@ fn range_of(prefix: &str) -> Range<Vec<u8>> {
     let end = kept.map_or(vec![0], |last| [&prefix[..last], &[prefix[last] + 1]].concat());
     let start = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
     start..end
+}
+
+/// Returns the range of one key.
+fn only(key: &str) -> Range<Vec<u8>> {
+    key.into()..after(key.as_bytes())
 }
 
 /// Returns the first key that can follow `key`.

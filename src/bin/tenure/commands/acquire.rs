@@ -3,7 +3,7 @@
 use std::io::{IsTerminal as _, stderr};
 use std::time::Duration;
 
-use tenure::{Result, Session};
+use tenure::{Error, Result, Session};
 use tokio::time::{sleep, timeout};
 
 use super::ahead::ahead;
@@ -12,6 +12,8 @@ use super::limit::{LEAST_ANSWER_TIMEOUT, TimeLimit};
 use super::session::{in_session, no_answer};
 use super::{claim, schedule};
 use crate::args::{Common, Lock, MIN_TTL_OF_COMMAND, Once};
+use crate::cluster::namespaces::Spelling;
+use crate::cluster::reader::Reader;
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
 use crate::options::{HoldOptions, OnRevocation, WaitOptions};
@@ -100,6 +102,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
             job.forget(&slot).await?;
         }
         let claiming = async {
+            check_namespace(common, &session, &name).await?;
             let slot = job.claim(&slot).await?;
             Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
         };
@@ -111,6 +114,18 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         }
     };
     keep(common, &options, None, Wanted::new(&name, timeout), acquire, output).await
+}
+
+/// Refuses the name under which `ls` lists a job of another namespace. A run here would not see that job's records.
+async fn check_namespace(common: &Common, session: &Session, name: &str) -> Result<()> {
+    if Spelling::all(name).count() == 1 {
+        return Ok(());
+    }
+    // A job does not depend on its status: without an answer, the claim waits for etcd.
+    let jobs = Reader::new(session.client().clone(), common).job(name).await.unwrap_or_default();
+    let Some(spelling) = jobs.elsewhere(name) else { return Ok(()) };
+    let reason = format!("the job {name} has its records in another namespace: use {spelling}");
+    Err(Error::InvalidOption { option: "namespace", reason })
 }
 
 /// What to wait for, and for how long.

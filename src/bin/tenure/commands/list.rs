@@ -121,6 +121,9 @@ async fn tell_of_job(name: &str, job: &JobReport, output: Output) -> Result<(), 
             }
         }
     }
+    if let Some(advice) = job.advice() {
+        output.note(format_args!("{name}: {advice}"));
+    }
     Ok(())
 }
 
@@ -130,7 +133,7 @@ async fn read_name(reader: &Reader, name: &str) -> Result<Model, Failure> {
     let (mut queues, revision) = reader.numbers(name).await?;
     queues.push(reader.queue(name.to_owned()).await?.declared());
     let mut model = Model::new(&reader.namespace, Instant::now());
-    let sessions = reader.sessions().await?;
+    let sessions = reader.sessions(name).await?;
     model.read(Snapshot { revision, queues, sessions, jobs: reader.job(name).await? });
     Ok(model)
 }

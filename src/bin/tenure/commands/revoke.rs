@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::{FencingToken, Session};
+use tenure::{FencingToken, Session, Waiter};
 use tokio::time::{sleep, timeout};
 
 use super::limit::TimeLimit;
 use super::session::{in_session, interruptible, no_answer};
 use crate::args::{Common, Revoke};
+use crate::cluster::namespaces::Spelling;
 use crate::cluster::reader::Reader;
 use crate::connect::SessionOptions;
-use crate::failure::{Exit, Failure, NOT_FREE, OTHER, UNREACHABLE};
+use crate::failure::{Exit, Failure, NOT_FREE, OTHER, UNREACHABLE, USAGE};
 use crate::output::Output;
 use crate::process::signals::{ENDING, Signals};
 
@@ -57,6 +58,25 @@ async fn report_ended(name: &str, token: FencingToken, output: Output) -> Result
     Ok(Exit::SUCCESS)
 }
 
+/// A request reaches only the sessions of its own namespace. If `holder` has another one, returns what to do instead.
+async fn out_of_reach(reader: &Reader, lock: &str, holder: &Waiter) -> Result<Option<String>, Failure> {
+    let path = format!("{}{lock}", reader.namespace);
+    let is_foreign = holder.kind().is_none();
+    if is_foreign || Spelling::all(&path).count() == 1 || reader.has_session(&reader.namespace, holder.lease()).await? {
+        return Ok(None);
+    }
+    let token = holder.token();
+    let why = format!("{lock}: the holder with token {token} has another namespace, and cannot hear this request");
+    for spelling in Spelling::all(&path) {
+        if reader.has_session(spelling.namespace, holder.lease()).await? {
+            return Ok(Some(format!("{why}: use {spelling}")));
+        }
+    }
+    // Either its session has just ended, or this user may not read its namespace.
+    let holds = reader.queue(lock.to_owned()).await?.iter().any(|place| place.waiter.token() == token);
+    Ok(holds.then(|| format!("{why}: use the same --namespace and name as the holder")))
+}
+
 async fn ask(
     common: &Common,
     session: &Session,
@@ -65,17 +85,24 @@ async fn ask(
     output: Output,
 ) -> Result<Exit, Failure> {
     let failed = |error| Failure::of(name, &error);
+    let reader = Reader::new(session.client().clone(), common);
+    let mut unreached = Vec::new();
     let asking = async {
         let mut asked = Vec::new();
         for lock in locks(common, session, name).await? {
             // The handle of an election also finds the holders of locks, and it knows the identities of candidates.
             let holders = session.election(&lock).request_revocation(reason).await.map_err(failed)?;
-            asked.extend(holders.into_iter().map(|holder| (lock.clone(), holder)));
+            for holder in holders {
+                match out_of_reach(&reader, &lock, &holder).await? {
+                    Some(advice) => unreached.push(advice),
+                    None => asked.push((lock.clone(), holder)),
+                }
+            }
         }
         Ok(asked)
     };
     let mut asked = timeout(limit.for_answer(), asking).await.unwrap_or_else(|_| Err(no_answer(common)))?;
-    if asked.is_empty() {
+    if asked.is_empty() && unreached.is_empty() {
         output.note(format_args!("{name}: nobody holds it"));
         return Ok(Exit::SUCCESS);
     }
@@ -85,6 +112,10 @@ async fn ask(
         let token = holder.token();
         let object = json!({ "event": "asked", "name": lock, "identity": who, "token": i64::from(token) });
         output.line(format_args!("asked {who} token {token}"), &object).await?;
+    }
+
+    for advice in &unreached {
+        output.note(advice);
     }
 
     // Wait only for the holders that were asked. The lock itself may never be free, since waiters follow them.
@@ -109,6 +140,9 @@ async fn ask(
         Err(_) => return Err(Failure::new(NOT_FREE, format_args!("{name}: still held"))),
     }
 
+    if !unreached.is_empty() {
+        return Err(Failure::new(USAGE, format_args!("{name}: holders with another --namespace were not asked")));
+    }
     output.line(format_args!("released {name}"), &json!({ "event": "released", "name": name })).await?;
     Ok(Exit::SUCCESS)
 }

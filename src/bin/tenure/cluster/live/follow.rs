@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::future::select_all;
 use tenure::etcd_client::{Error, Event, WatchResponse, WatchStream};
 use tokio::sync::mpsc::Sender;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::namespaces::Spelling;
 use crate::cluster::queues::Queue;
 use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
@@ -70,19 +72,20 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         Err(failure) => return failure.message,
     };
 
-    // The keys of sessions tell the identities of candidates. The user may not be allowed to read them. If the first
-    // watch covers them, no second one is needed.
-    let beside = Sessions::prefix("");
-    let mut sessions = match beside.starts_with(prefix) {
-        true => None,
-        false => reader.watch(&beside, revision).await.ok(),
-    };
+    // The keys of sessions tell the identities of candidates, and the statuses of jobs. The user may not be allowed to
+    // read them. Each namespace that the first watch does not cover needs one more.
+    let mut sessions = Vec::new();
+    for beside in Spelling::all(prefix).map(|spelling| Sessions::prefix(spelling.namespace)) {
+        if !beside.starts_with(prefix) {
+            sessions.extend(reader.watch(&beside, revision).await.ok());
+        }
+    }
 
     let mut known = revision;
     loop {
-        let (response, essential) = tokio::select! {
-            response = queues.message() => (response, true),
-            response = next(&mut sessions) => (response, false),
+        let (response, of_sessions) = tokio::select! {
+            response = queues.message() => (response, None),
+            (response, index) = next(&mut sessions) => (response, Some(index)),
             () = sleep(SILENT_WATCH_THRESHOLD) => match check_history(reader, prefix, known).await {
                 Ok(()) => continue,
                 Err(why) => return why,
@@ -95,6 +98,10 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         // Go on without the keys of sessions if etcd refuses them. Any other failure ends both watches.
         let refused =
             matches!(&response, Ok(Some(response)) if response.canceled() && response.compact_revision() == 0);
+        if let Some(index) = of_sessions.filter(|_| refused) {
+            drop(sessions.remove(index));
+            continue;
+        }
         match events(reader, response, revision) {
             Ok(events) if events.is_empty() => {}
             Ok(events) => {
@@ -102,7 +109,6 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
                     return String::new();
                 }
             }
-            Err(_) if refused && !essential => sessions = None,
             Err(why) => return why,
         }
     }
@@ -117,11 +123,13 @@ async fn check_history(reader: &Reader, prefix: &str, known: i64) -> Result<(), 
     if reached < known { Err("the history was rewound".to_owned()) } else { Ok(()) }
 }
 
-async fn next(stream: &mut Option<WatchStream>) -> Result<Option<WatchResponse>, Error> {
-    match stream {
-        Some(stream) => stream.message().await,
-        None => std::future::pending().await,
+/// Returns the next response of any stream, and the index of that stream.
+async fn next(streams: &mut [WatchStream]) -> (Result<Option<WatchResponse>, Error>, usize) {
+    if streams.is_empty() {
+        return std::future::pending().await;
     }
+    let (response, index, _) = select_all(streams.iter_mut().map(|stream| Box::pin(stream.message()))).await;
+    (response, index)
 }
 
 /// The watch starts at the revision that was read, not at the next one: if that was compacted, some versions of etcd do

@@ -1,0 +1,27 @@
+//! The namespaces that a name can belong to. No I/O.
+//!
+//! The name `prod/report`, and the name `report` in the namespace `prod/`, have the same queue. But each namespace has
+//! its own keys of sessions, with the messages to holders and the records of jobs.
+
+use std::{fmt, iter};
+
+/// One way to divide a path into a namespace and a name.
+#[derive(Clone, Copy)]
+pub(crate) struct Spelling<'a> {
+    pub(crate) namespace: &'a str,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> Spelling<'a> {
+    /// Returns all spellings of `path`. The first has no namespace.
+    pub(crate) fn all(path: &'a str) -> impl Iterator<Item = Self> {
+        let cuts = path.match_indices('/').map(|(slash, _)| slash + 1).filter(|cut| *cut < path.len());
+        iter::once(0).chain(cuts).map(|cut| Self { namespace: &path[..cut], name: &path[cut..] })
+    }
+}
+
+impl fmt::Display for Spelling<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--namespace {:?} and the name {:?}", self.namespace, self.name)
+    }
+}

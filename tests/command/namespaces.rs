@@ -1,0 +1,137 @@
+//! The command lists the names of the namespaces below its own. What it says of such a name is true.
+
+use serde_json::json;
+use tenure::etcd_client::Permission;
+use tenure::{Session, SessionBuilder};
+
+use super::cli::{code, json_of};
+use super::fleet::forget_all;
+use super::permissions::with_role;
+use super::shown::{is_served, rows, serve};
+use crate::common::command::{Running, tenure};
+use crate::common::{LONG, TestResult, World, on_etcd, opened, soon};
+
+async fn open(world: &World, namespace: &str) -> TestResult<Session> {
+    Ok(opened(|| world.builder().namespace(namespace).identity("worker").ttl(LONG)).await?)
+}
+
+/// Writes the status of a job whose schedule has died.
+async fn put_overdue(world: &World, key: &str) -> TestResult {
+    let status = json!({ "next": "2021-01-01T00:00:00Z", "expires": "9999-01-01T00:00:00Z" });
+    world.client().put(key, status.to_string(), None).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn jobs_are_shown_wherever_locks_are() -> TestResult {
+    on_etcd(async |world: &World| {
+        let key = "prod/eu/~session/job/report";
+        for (scope, name) in [
+            ("", "prod/eu/report"),
+            ("prod/eu/", "prod/eu/report"),
+            ("prod/eu/rep", "prod/eu/report"),
+            ("--namespace=prod/", "eu/report"),
+        ] {
+            let (_server, address) = serve(world, &[scope]).await?;
+            put_overdue(world, key).await?;
+            assert_eq!(
+                rows(world, &["ls", scope]).await,
+                [format!("{name} job 0 0 overdue since 2021-01-01T00:00:00Z")]
+            );
+            assert_eq!(rows(world, &["ls", "prod/eu/other"]).await, [""; 0]);
+            is_served(&address, "/metrics", &format!("jobs_overdue{{name=\"{name}\"}} 1")).await;
+            world.client().delete(key, None).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn show_says_how_to_end_an_overdue_status_although_another_has_the_same_name() -> TestResult {
+    on_etcd(async |world: &World| {
+        let keys = ["prod/~session/job/report", "~session/job/prod/report"];
+        for [dead, other] in [keys, [keys[1], keys[0]]] {
+            put_overdue(world, dead).await?;
+            world.client().put(other, r#"{"expires":"9999-01-01T00:00:00Z"}"#, None).await?;
+            let said = code(world, &["show", "prod/report"]).await?.1;
+            assert!(said.ends_with(&format!("etcdctl del -- '{dead}'\n")), "{said}");
+            world.client().delete(dead, None).await?;
+            assert_eq!(code(world, &["show", "prod/report"]).await?.1, "");
+            world.client().delete(other, None).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn show_names_a_candidate_as_ls_does() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = open(world, "prod/").await?;
+        let _term = session.election("office").campaign("").await?;
+        assert_eq!(json_of(world, &["--json", "show", "prod/office"]).await?[0]["identity"], "worker");
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn once_refuses_the_job_of_another_namespace() -> TestResult {
+    on_etcd(async |world: &World| {
+        let once = ["once", "prod/report", "monday", "--", "true"];
+        put_overdue(world, "prod/~session/job/report").await?;
+        let (exit, said) = code(world, &once).await?;
+        assert!(exit == Some(2) && said.contains(r#"--namespace "prod/" and the name "report""#), "{said}");
+        // A job that already runs under the whole name goes on.
+        world.client().delete("prod/~session/job/report", None).await?;
+        assert_eq!(code(world, &once).await?.0, Some(0));
+        put_overdue(world, "prod/~session/job/report").await?;
+        assert_eq!(code(world, &once).await?.0, Some(0));
+        world.client().delete("prod/~session/job/report", None).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn revoke_says_asked_only_of_holders_that_can_hear_it() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (inner, outer) = (open(world, "prod/").await?, open(world, "").await?);
+        let deaf = inner.rwlock("index").read().await?;
+        let (exit, said) = code(world, &["revoke", "--timeout=10", "prod/index"]).await?;
+        assert!(exit == Some(2) && said.contains(r#"--namespace "prod/" and the name "index""#), "{said}");
+
+        let hearing = outer.rwlock("prod/index").read().await?;
+        let mut revoke = Running::start(tenure(world, &["revoke", "prod/index"]))?;
+        assert_eq!(revoke.line().await?, format!("asked worker token {}", hearing.token()));
+        soon("the request", hearing.revocation_requested()).await;
+        deaf.unlock().await?;
+
+        let (exit, said) = code(world, &["revoke", "--namespace=prod/", "index"]).await?;
+        assert!(exit == Some(2) && said.contains(r#"--namespace "" and the name "prod/index""#), "{said}");
+        hearing.unlock().await?;
+        revoke.ends_with(2).await?;
+        inner.close().await?;
+        Ok(outer.close().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_user_who_may_not_read_the_namespace_sees_its_lock_but_cannot_ask() -> TestResult {
+    with_role(async |world, mut root| {
+        root.role_grant_permission("role", Permission::read("prod/index").with_prefix()).await?;
+        let user = "--user=user:secret";
+        let (_server, address) = serve(world, &[user, "prod/index"]).await?;
+        let options = tenure::connect_options().with_user("root", "root");
+        let session = SessionBuilder::connect_with(world.etcd.endpoints(), options).namespace("prod/").open().await?;
+        let guard = session.mutex("index").lock().await?;
+        is_served(&address, "/metrics", "holders{name=\"prod/index\"} 1").await;
+        assert_eq!(json_of(world, &[user, "--json", "show", "prod/index"]).await?[0]["key"], guard.key());
+        let (exit, said) = code(world, &[user, "revoke", "--timeout=10", "prod/index"]).await?;
+        assert!(exit == Some(2) && said.contains("--namespace"), "{said}");
+        Ok(session.close().await?)
+    })
+    .await
+}
