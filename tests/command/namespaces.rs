@@ -1,15 +1,18 @@
 //! The command lists the names of the namespaces below its own. What it says of such a name is true.
 
+use std::process::Stdio;
+
 use serde_json::json;
 use tenure::etcd_client::Permission;
 use tenure::{Session, SessionBuilder};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::cli::{code, json_of};
 use super::fleet::forget_all;
 use super::permissions::with_role;
 use super::shown::{is_served, rows, serve};
 use crate::common::command::{Running, tenure};
-use crate::common::{LONG, TestResult, World, on_etcd, opened, soon};
+use crate::common::{LONG, TestResult, World, on_etcd, opened, soon, until};
 
 async fn open(world: &World, namespace: &str) -> TestResult<Session> {
     Ok(opened(|| world.builder().namespace(namespace).identity("worker").ttl(LONG)).await?)
@@ -83,6 +86,7 @@ async fn once_refuses_the_job_of_another_namespace() -> TestResult {
         put_overdue(world, "prod/~session/job/report").await?;
         let (exit, said) = code(world, &once).await?;
         assert!(exit == Some(2) && said.contains(r#"--namespace "prod/" and the name "report""#), "{said}");
+        assert!(said.contains("etcdctl del -- 'prod/~session/job/report'"), "{said}");
         // A job that already runs under the whole name goes on.
         world.client().delete("prod/~session/job/report", None).await?;
         assert_eq!(code(world, &once).await?.0, Some(0));
@@ -92,6 +96,23 @@ async fn once_refuses_the_job_of_another_namespace() -> TestResult {
         forget_all(world).await
     })
     .await
+}
+
+#[tokio::test]
+async fn a_schedule_and_show_tell_of_the_same_job_in_another_namespace() -> TestResult {
+    let world = &World::start().await?;
+    assert_eq!(code(world, &["once", "--namespace=prod/", "report", "monday", "--", "false"]).await?.0, Some(1));
+    let mut schedule = tenure(world, &["once", "--every=1h", "prod/report", "--", "true"]);
+    let mut schedule = schedule.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
+    let mut notes = BufReader::new(schedule.stderr.take().unwrap()).lines();
+    while !soon("a warning", notes.next_line()).await?.unwrap().contains(r#"--namespace "prod/""#) {}
+
+    until("show says which status has failed", async || {
+        let said = code(world, &["show", "prod/report"]).await.unwrap().1;
+        said.contains("etcdctl del -- 'prod/~session/job/report'")
+    })
+    .await;
+    Ok(schedule.kill().await?)
 }
 
 #[tokio::test]

@@ -70,11 +70,17 @@ impl Jobs {
         Spelling { namespace, name: &name[namespace.len() - self.namespace.len()..] }
     }
 
-    /// If only a namespace below ours has the job `name`, returns how its replicas call it.
-    pub(crate) fn elsewhere<'a>(&'a self, name: &'a str) -> Option<Spelling<'a>> {
+    /// If only a namespace below ours has the job `name`, says so, and what to do.
+    pub(crate) fn elsewhere(&self, name: &str) -> Option<String> {
         let statuses = self.statuses.get(name).filter(|statuses| !statuses.contains_key(&self.namespace))?;
         let (namespace, _) = statuses.iter().find(|(_, status)| !self.has_expired(status))?;
-        Some(self.spelling(name, namespace))
+        let job = self.spelling(name, namespace);
+        let moving = removal(Self::status_key(job).as_bytes()).map(|removal| format!("; to move it here: {removal}"));
+        Some(format!("the job {name} has its records in another namespace: use {job}{}", moving.unwrap_or_default()))
+    }
+
+    fn status_key(job: Spelling<'_>) -> String {
+        Self::status_prefix(job.namespace) + job.name
     }
 
     /// Sets the time.
@@ -110,12 +116,19 @@ impl Jobs {
     /// If several namespaces have the job, one with a finding counts first, and then the one with the newest try.
     pub(crate) fn get(&self, name: &str, queue: &[Box<Place>], revision: i64) -> Option<JobReport> {
         let statuses = self.statuses.get(name)?.iter().filter(|(_, status)| !self.has_expired(status));
-        let reports =
-            statuses.map(|(namespace, status)| self.report(self.spelling(name, namespace), status, queue, revision));
+        let reports = statuses
+            .map(|(namespace, status)| self.report(name, self.spelling(name, namespace), status, queue, revision));
         reports.max_by_key(|job| (job.finding().is_some(), job.last_try.as_ref().map(|last| last.token)))
     }
 
-    fn report(&self, job: Spelling<'_>, status: &JobStatus, queue: &[Box<Place>], revision: i64) -> JobReport {
+    fn report(
+        &self,
+        name: &str,
+        job: Spelling<'_>,
+        status: &JobStatus,
+        queue: &[Box<Place>],
+        revision: i64,
+    ) -> JobReport {
         // A try that has crashed writes no end. Only its key in the queue shows that it still runs.
         let is_held = |last: &JobTry| {
             i64::from(last.token()) > revision || queue.iter().any(|place| place.waiter.token() == last.token())
@@ -157,7 +170,8 @@ impl Jobs {
             next: status.next().map(seconds),
             last_try,
             is_idle: queue.is_empty(),
-            key: Self::status_prefix(job.namespace) + job.name,
+            key: Self::status_key(job),
+            has_namesake: self.statuses[name].len() > 1,
         }
     }
 }
@@ -193,6 +207,9 @@ pub(crate) struct JobReport {
     /// The key of its status.
     #[serde(skip)]
     key: String,
+    /// Another namespace has a status under the same name.
+    #[serde(skip)]
+    has_namesake: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -252,10 +269,16 @@ impl JobReport {
         Some(what + &why.unwrap_or_default())
     }
 
-    /// For a job that is overdue: says how to end that, since only its schedule would.
+    /// Says how to end a finding that a successful run may not end.
     pub(crate) fn advice(&self) -> Option<String> {
-        let removal = removal(self.key.as_bytes()).filter(|_| self.state == JobState::Overdue)?;
-        Some(format!("it is overdue until its schedule runs again; if it has no schedule any more: {removal}"))
+        let why = if self.state == JobState::Overdue {
+            "it is overdue until its schedule runs again; if it has no schedule any more"
+        } else if self.has_namesake && self.finding().is_some() {
+            "several namespaces have this job; if the one that is shown is not in use any more"
+        } else {
+            return None;
+        };
+        Some(format!("{why}: {}", removal(self.key.as_bytes())?))
     }
 
     /// Returns all that is known, for people: each fact with its label.

@@ -90,6 +90,14 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     if let Some(period) = every {
         let follow = async |session: &Session, signals: &mut Signals| {
             let schedule = job(session).claim_every(period)?;
+            let elsewhere = tokio::select! {
+                signal = signals.ending() => return Ok(Exit::by(signal)),
+                elsewhere = elsewhere(common, session, &name) => elsewhere,
+            };
+            // A refusal would stop a deployed schedule, which nobody watches as it starts.
+            if let Some(warning) = elsewhere {
+                output.note(format_args!("{warning}"));
+            }
             schedule::follow(session, schedule, &options, common.lease_dir.as_deref(), signals, output).await
         };
         return in_session(common, for_hold(&options, None)?, TimeLimit::from_now(None), &FORWARDED, follow).await;
@@ -102,7 +110,9 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
             job.forget(&slot).await?;
         }
         let claiming = async {
-            check_namespace(common, &session, &name).await?;
+            if let Some(reason) = elsewhere(common, &session, &name).await {
+                return Err(Error::InvalidOption { option: "namespace", reason });
+            }
             let slot = job.claim(&slot).await?;
             Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
         };
@@ -116,16 +126,13 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     keep(common, &options, None, Wanted::new(&name, timeout), acquire, output).await
 }
 
-/// Refuses the name under which `ls` lists a job of another namespace. A run here would not see that job's records.
-async fn check_namespace(common: &Common, session: &Session, name: &str) -> Result<()> {
+/// Says if `ls` lists a job of another namespace as `name`. A run here would not see that job's records.
+async fn elsewhere(common: &Common, session: &Session, name: &str) -> Option<String> {
     if Spelling::all(name).count() == 1 {
-        return Ok(());
+        return None;
     }
     // A job does not depend on its status: without an answer, the claim waits for etcd.
-    let jobs = Reader::new(session.client().clone(), common).job(name).await.unwrap_or_default();
-    let Some(spelling) = jobs.elsewhere(name) else { return Ok(()) };
-    let reason = format!("the job {name} has its records in another namespace: use {spelling}");
-    Err(Error::InvalidOption { option: "namespace", reason })
+    Reader::new(session.client().clone(), common).job(name).await.ok()?.elsewhere(name)
 }
 
 /// What to wait for, and for how long.
