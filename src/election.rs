@@ -254,8 +254,15 @@ impl Election {
 
     /// Returns a stream of the leader: first the present one, then every change, also when nobody leads.
     ///
-    /// The stream never goes back to an earlier leader. It survives lost connections. It skips changes only if etcd has
-    /// compacted them meanwhile, or if you are 1,024 observations behind.
+    /// The stream never goes back to an earlier leader, and survives lost connections. It checks a silent watch with a
+    /// read after each TTL. After a break, it resumes at its last change, or at the last read that agreed with the
+    /// watch. It skips changes only in these cases:
+    ///
+    /// - etcd has made more than 10,000 revisions since then, with any keys. To replay them would stall etcd, so the
+    ///   stream goes on with the present leader.
+    /// - etcd has compacted the changes.
+    /// - A leader or a value came and went between two reads, while the watch was dead without an error.
+    /// - You are 1,024 observations behind.
     ///
     /// # Errors
     ///

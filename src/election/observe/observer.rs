@@ -2,10 +2,11 @@
 //!
 //! 1. An observer knows the candidates at one revision, and moves on by whole revisions. If a leader and its successor
 //!    are deleted at the same revision, it never reports the successor.
-//! 2. It never goes back. After a break it continues where it was. If etcd has compacted that revision, it continues
-//!    at the oldest one that is left. If the consumer is too slow, it skips to the present.
+//! 2. It never goes back. After a break it watches and reads the present. If it may have missed a leader, and the gap
+//!    is short, it watches from where it was instead. If etcd has compacted that revision, it continues at the oldest
+//!    one that is left. If the consumer is too slow, it skips to the present.
 //! 3. If etcd's history is rewound, the observer starts afresh. Lower revisions count again.
-//! 4. Its watch [shares a stream](crate::client::watch::shared). If it has to move to another one, it misses nothing.
+//! 4. Its watch [shares a stream](crate::client::watch::shared). A move to another one is a break like any other.
 //! 5. If its token is void and etcd refuses the login, it waits for one TTL: the user may have a new password.
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::step::{Event, Observation, ObserverState, What, step};
+use super::step::{Continuation, ElectionRead, Event, Observation, ObserverState, What, step};
 use crate::backoff;
 use crate::client::data_below;
 use crate::client::kv::Epoch;
@@ -43,12 +44,17 @@ pub(super) struct Observer {
     name: Arc<Name>,
     consumer: mpsc::Sender<Result<Observation>>,
     state: ObserverState,
-    /// What a read showed after a watch went on where the last one was.
-    resumed: Option<Event>,
-    /// The revision to which it has skipped after the last compaction.
-    skipped_to: Option<i64>,
     /// The consumer has missed something. It gets the present state when it has room.
     behind: bool,
+}
+
+/// Where a watch has begun.
+enum WatchOrigin {
+    Present,
+    /// Until the watch has passed the `unconfirmed` read, it may belong to another history than the observer's state.
+    Past {
+        unconfirmed: Option<ElectionRead>,
+    },
 }
 
 /// Why a watch ended.
@@ -106,17 +112,8 @@ impl Observer {
     ) -> (Self, mpsc::Receiver<Result<Observation>>) {
         let (consumer, seen) = mpsc::channel(MAX_PENDING_OBSERVATIONS);
         let epoch = streams.requests.kv.epoch();
-        let observer = Self {
-            streams,
-            patience,
-            epoch,
-            name,
-            consumer,
-            state: ObserverState::default(),
-            resumed: None,
-            skipped_to: None,
-            behind: false,
-        };
+        let observer =
+            Self { streams, patience, epoch, name, consumer, state: ObserverState::default(), behind: false };
         (observer, seen)
     }
 
@@ -141,7 +138,8 @@ impl Observer {
         let mut choice = StreamChoice::default();
         let mut refused_since = None;
         loop {
-            let (why, lasted) = self.watch(self.state.resume(), &mut choice).await;
+            let (why, lasted) = self.watch(&mut choice).await;
+            self.state.end_watch();
             let why = match why {
                 Break::Compacted(revision) => self.skip_to(revision).await.err().unwrap_or(why),
                 _ => why,
@@ -171,7 +169,7 @@ impl Observer {
                 Break::Compacted(_) => "compacted".to_owned(),
                 Break::Rewound => {
                     self.epoch = streams.requests.kv.epoch();
-                    self.state.revision = 0;
+                    self.state.start_afresh();
                     "the history was rewound".to_owned()
                 }
             };
@@ -183,20 +181,15 @@ impl Observer {
     }
 
     /// Runs one watch. Returns why it broke, and how long it had worked. Notes if the next one needs another stream.
-    async fn watch(&mut self, resume: Option<i64>, choice: &mut StreamChoice) -> (Break, Duration) {
-        let options = self.options(resume);
-        let mut watch = match self.streams.watch(self.name.prefix(), options, *choice) {
+    async fn watch(&mut self, choice: &mut StreamChoice) -> (Break, Duration) {
+        let mut watch = match self.streams.watch(self.name.prefix(), WatchOptions::new().with_prefix(), *choice) {
             Ok(watch) => watch,
             Err(refusal) => return (Break::Refused(refusal), Duration::ZERO),
         };
-        self.resumed = None;
-        let created = match watch.first(&self.streams.requests).await {
-            Ok(first) => self.hear(first, resume).await,
-            Err(error) => Err(error.into()),
-        };
+        let started = self.start(&mut watch, *choice).await;
         let begun = Instant::now();
-        let why = match created {
-            Ok(()) => self.follow(&mut watch, resume).await,
+        let why = match started {
+            Ok(origin) => self.follow(&mut watch, origin).await,
             // The login has followed an earlier refusal, so it knew of every permission that was given before.
             Err(Break::Denied(reason)) if choice.needs_login && watch.has_fresh_token() => {
                 Break::Failed(Error::denied_watch(&reason, self.name.prefix().as_bytes()))
@@ -209,19 +202,36 @@ impl Observer {
         (why, begun.elapsed())
     }
 
-    fn options(&self, resume: Option<i64>) -> WatchOptions {
-        let Some(revision) = resume else { return WatchOptions::new().with_prefix() };
-        let options = WatchOptions::new().with_start_revision(revision);
-        if resume != self.skipped_to {
-            return options.with_prefix();
+    /// Takes a new watch of the present. Replaces it with one of the past if the observer has to resume.
+    async fn start(&mut self, watch: &mut SharedWatch, choice: StreamChoice) -> Result<WatchOrigin, Break> {
+        // The watch comes first. Its stream logs in if that is needed, and an older read would leave a gap.
+        self.created(watch).await?;
+        let present = self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
+        match self.state.continuation(&present) {
+            Continuation::Present => {
+                self.advance(present.into());
+                Ok(WatchOrigin::Present)
+            }
+            Continuation::Resume(_) if self.epoch.is_over() => Err(Break::Rewound),
+            Continuation::Resume(revision) => {
+                let options = resuming(&self.name, revision);
+                *watch = self.streams.watch(self.name.prefix(), options, choice).map_err(Break::Refused)?;
+                self.created(watch).await?;
+                Ok(WatchOrigin::Past { unconfirmed: Some(present) })
+            }
         }
-        // `grpc-proxy` would join a watch of the same range to the one that etcd has cancelled, and it would stay
-        // silent. So this range has an end of its own, after the key of every candidate.
-        options.with_range([self.name.prefix().as_bytes(), &[0xff; 8], &revision.to_be_bytes()].concat())
+    }
+
+    /// Waits until etcd has created the watch.
+    async fn created(&self, watch: &mut SharedWatch) -> Result<(), Break> {
+        let first = watch.first(&self.streams.requests).await?;
+        let response = self.unless_ended(first).await?;
+        self.epoch.reach(response.header());
+        Ok(())
     }
 
     /// Follows a watch that etcd has created.
-    async fn follow(&mut self, watch: &mut SharedWatch, resume: Option<i64>) -> Break {
+    async fn follow(&mut self, watch: &mut SharedWatch, mut origin: WatchOrigin) -> Break {
         let mut heard = Instant::now();
         let consumer = self.consumer.clone();
         let epoch = self.epoch.clone();
@@ -231,7 +241,7 @@ impl Observer {
             let outcome = tokio::select! {
                 biased;
                 () = epoch.over() => return Break::Rewound,
-                relayed = watch.next() => self.hear(relayed, resume).await,
+                relayed = watch.next() => self.hear(relayed, &mut origin).await,
                 permit = consumer.reserve(), if self.behind => {
                     if let (Ok(permit), Some(present)) = (permit, self.state.reported.clone()) {
                         permit.send(Ok(present));
@@ -239,7 +249,7 @@ impl Observer {
                     self.behind = false;
                     continue;
                 }
-                turn = silence => self.doubt(turn, watch, resume).await,
+                turn = silence => self.doubt(turn, watch, &mut origin).await,
             };
             if let Err(why) = outcome {
                 return why;
@@ -248,27 +258,21 @@ impl Observer {
         }
     }
 
-    async fn hear(&mut self, relayed: Option<Relayed>, resume: Option<i64>) -> Result<(), Break> {
+    async fn unless_ended(&self, relayed: Option<Relayed>) -> Result<WatchResponse, Break> {
         let response = relayed.ok_or(Break::Moved)??;
-        if response.canceled() {
-            if lacks_user(response.cancel_reason()) {
-                self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
-            }
-            return Err(Break::cancelled(response.cancel_reason(), response.compact_revision()));
+        if !response.canceled() {
+            return Ok(response);
         }
-        if response.created() {
-            // The watch reports everything from now on. A read shows what exists already; and if the watch went on
-            // where the last one was, whether it did so in the same history. An older read would leave a gap.
-            self.epoch.reach(response.header());
-            let present = self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
-            match resume {
-                None => self.advance(present),
-                Some(_) => self.resumed = Some(present),
-            }
-            return Ok(());
+        if lacks_user(response.cancel_reason()) {
+            self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
         }
+        Err(Break::cancelled(response.cancel_reason(), response.compact_revision()))
+    }
+
+    async fn hear(&mut self, relayed: Option<Relayed>, origin: &mut WatchOrigin) -> Result<(), Break> {
+        let response = self.unless_ended(relayed).await?;
         for event in changes(&self.name, &response) {
-            self.compare(event.revision)?;
+            self.compare(origin, event.revision)?;
             self.advance(event);
         }
         Ok(())
@@ -279,41 +283,43 @@ impl Observer {
     async fn skip_to(&mut self, revision: i64) -> Result<(), Break> {
         let turn = self.streams.turn(ReadPurpose::Start).await;
         match self.read(turn, GetOptions::new().with_revision(revision)).await {
-            Ok(then) if revision > self.state.revision => self.advance(Event { revision, ..then }),
-            Ok(_) | Err(Break::Failed(_)) => self.state.revision = 0,
+            Ok(then) if !self.state.has_reached(revision) => self.advance(Event { revision, ..then.into() }),
+            Ok(_) | Err(Break::Failed(_)) => self.state.start_afresh(),
             Err(why) => return Err(why),
         }
-        self.skipped_to = Some(revision);
         Ok(())
     }
 
     /// The watch has reported everything before `revision`. If that is not what was read, it belongs to another
     /// history, whose revisions are higher than the old ones by now.
-    fn compare(&mut self, revision: i64) -> Result<(), Break> {
-        match self.resumed.take_if(|read| read.revision < revision) {
-            Some(Event { what: What::Everyone(candidates), .. }) if candidates != self.state.candidates => {
-                Err(Break::Rewound)
-            }
-            _ => Ok(()),
-        }
+    fn compare(&self, origin: &mut WatchOrigin, revision: i64) -> Result<(), Break> {
+        let WatchOrigin::Past { unconfirmed } = origin else { return Ok(()) };
+        let passed = unconfirmed.take_if(|read| read.revision < revision);
+        if passed.is_some_and(|read| !self.state.agrees_with(&read)) { Err(Break::Rewound) } else { Ok(()) }
     }
 
     /// Nothing was heard for a TTL: a member that is cut off from its cluster may keep silent. A watch that went on
     /// where the last one was, and misses a change too, goes on in another history.
-    async fn doubt(&mut self, turn: ReadTurn<'_>, watch: &mut SharedWatch, resume: Option<i64>) -> Result<(), Break> {
-        let What::Everyone(candidates) = self.read(turn, GetOptions::new()).await?.what else { return Ok(()) };
-        if candidates == self.state.candidates {
+    async fn doubt(
+        &mut self,
+        turn: ReadTurn<'_>,
+        watch: &mut SharedWatch,
+        origin: &mut WatchOrigin,
+    ) -> Result<(), Break> {
+        let read = self.read(turn, GetOptions::new()).await?;
+        if self.state.agrees_with(&read) {
+            self.state.note_agreement(read.revision);
             return Ok(());
         }
         // The change may be on its way, behind those of other observers.
         match timeout(SILENCE_THRESHOLD, watch.next()).await {
-            Ok(relayed) => self.hear(relayed, resume).await,
-            Err(_) if resume.is_some() => Err(Break::Rewound),
+            Ok(relayed) => self.hear(relayed, origin).await,
+            Err(_) if matches!(origin, WatchOrigin::Past { .. }) => Err(Break::Rewound),
             Err(_) => Err(Break::Broken("a silent watch missed a change".to_owned())),
         }
     }
 
-    async fn read(&self, turn: ReadTurn<'_>, options: GetOptions) -> Result<Event, Break> {
+    async fn read(&self, turn: ReadTurn<'_>, options: GetOptions) -> Result<ElectionRead, Break> {
         let reply = self.streams.read(turn, self.name.prefix(), options).await?;
         data_below::check_list(&[&self.name], &reply);
         Ok(everyone(&self.name, &reply))
@@ -330,19 +336,34 @@ impl Observer {
     }
 }
 
-fn everyone(name: &Name, reply: &GetResponse) -> Event {
-    let direct = reply.kvs().iter().filter(|kv| name.is_direct(kv.key()));
-    let candidates = direct.map(|kv| (Key::from(kv.key()), Leader::of(kv))).collect();
-    Event { revision: reply.header().map_or(0, |header| header.revision()), what: What::Everyone(candidates) }
+/// Returns the options of a watch from a past revision, which etcd may have compacted.
+///
+/// `grpc-proxy` would join other watches of the same range to one that etcd has cancelled, and they would stay silent.
+/// So this range has an end of its own, after the key of every candidate.
+fn resuming(name: &Name, revision: i64) -> WatchOptions {
+    let end = [name.prefix().as_bytes(), &[0xff; 8], &fastrand::u64(..).to_be_bytes()].concat();
+    WatchOptions::new().with_start_revision(revision).with_range(end)
 }
 
-/// One event for each revision in a response.
+fn everyone(name: &Name, reply: &GetResponse) -> ElectionRead {
+    let direct = || reply.kvs().iter().filter(|kv| name.is_direct(kv.key()));
+    ElectionRead {
+        revision: reply.header().map_or(0, |header| header.revision()),
+        candidates: direct().map(|kv| (Key::from(kv.key()), Leader::of(kv))).collect(),
+        proclaimed: direct().min_by_key(|kv| kv.create_revision()).map(|kv| kv.mod_revision()),
+    }
+}
+
+/// One event for each revision in a response. A deeper key is no candidate, but shows how far the watch has come.
 fn changes(name: &Name, response: &WatchResponse) -> Vec<Event> {
     let mut revisions: BTreeMap<i64, Vec<(Key, Option<Leader>)>> = BTreeMap::new();
     for event in response.events() {
-        let Some(kv) = event.kv().filter(|kv| name.is_direct(kv.key())) else { continue };
-        let leader = (event.event_type() == EventType::Put).then(|| Leader::of(kv));
-        revisions.entry(kv.mod_revision()).or_default().push((Key::from(kv.key()), leader));
+        let Some(kv) = event.kv() else { continue };
+        let changes = revisions.entry(kv.mod_revision()).or_default();
+        if name.is_direct(kv.key()) {
+            let leader = (event.event_type() == EventType::Put).then(|| Leader::of(kv));
+            changes.push((Key::from(kv.key()), leader));
+        }
     }
     revisions.into_iter().map(|(revision, changes)| Event { revision, what: What::Changed(changes) }).collect()
 }

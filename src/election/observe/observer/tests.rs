@@ -89,13 +89,44 @@ fn a_look_after_a_compaction_skips_to_the_present() {
     assert_eq!(observe(events), [leads(5, "a"), leads(80, "z")]);
 }
 
+fn read(revision: i64, candidates: &[(i64, &str)], proclaimed: Option<i64>) -> ElectionRead {
+    let candidates = candidates.iter().map(|(token, value)| candidate(*token, value)).collect();
+    ElectionRead { revision, candidates, proclaimed }
+}
+
 #[test]
-fn a_watch_goes_on_with_the_last_revision_that_was_seen() {
-    assert_eq!(ObserverState::default().resume(), None);
-    let (_, state) = step(ObserverState::default(), everyone(5, &[]));
-    assert_eq!(state.resume(), Some(5));
-    // In another history, that revision means nothing.
-    assert_eq!(ObserverState { revision: 0, ..state }.resume(), None);
+fn an_observer_resumes_only_over_a_short_gap_in_which_it_may_have_missed_a_leader() {
+    use Continuation::{Present, Resume};
+    let (_, vacant) = step(ObserverState::default(), everyone(5, &[]));
+    let (_, led) = step(ObserverState::default(), everyone(5, &[(5, "a")]));
+    let mut rewound = led.clone();
+    rewound.start_afresh();
+    for (case, state, present, expected) in [
+        ("the first watch", &ObserverState::default(), read(9, &[], None), Present),
+        ("after a rewind", &rewound, read(9, &[], None), Present),
+        ("no gap", &vacant, read(5, &[], None), Present),
+        ("a leader may have come and gone", &vacant, read(9, &[], None), Resume(5)),
+        ("the same leader", &led, read(9, &[(5, "a"), (8, "b")], Some(5)), Present),
+        ("its value may have changed twice", &led, read(9, &[(5, "a")], Some(7)), Resume(5)),
+        ("the longest gap", &led, read(10_005, &[(8, "b")], Some(8)), Resume(5)),
+        ("one revision more", &led, read(10_006, &[(8, "b")], Some(8)), Present),
+        ("an older read", &led, read(4, &[], None), Resume(5)),
+        ("another history at the same revision", &led, read(5, &[], None), Resume(5)),
+    ] {
+        assert_eq!(state.continuation(&present), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_read_that_agreed_counts_after_a_break_unless_the_watch_has_reported_since() {
+    let (_, mut quiet) = step(ObserverState::default(), everyone(5, &[]));
+    quiet.note_agreement(8);
+    let (late, mut overtaken) = step(quiet.clone(), put(6, 6, "a"));
+    assert_eq!(late, leads(6, "a"));
+    for (state, revision) in [(&mut quiet, 8), (&mut overtaken, 6)] {
+        state.end_watch();
+        assert_eq!(state.continuation(&read(9, &[], None)), Continuation::Resume(revision));
+    }
 }
 
 /// What a consumer of the stream gets to hear, and what it does not.
