@@ -32,6 +32,9 @@ use etcd_client::KeyValue;
 /// The age at which a key is watched for its deletion: a short message costs no watch.
 const WATCH_DELAY: Duration = Duration::from_millis(100);
 
+/// How long the deletion of a key waits for the reply to a repeated write. With that reply, it voids no other request.
+const REPEATED_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A key of the session. Dropping this deletes the key in the background.
 #[derive(Debug)]
 pub(crate) struct OwnKey {
@@ -179,10 +182,15 @@ impl KeyTask {
         confirm: oneshot::Sender<Result<()>>,
     ) {
         let core = self.core.clone();
+        let between_repeats = self.writer.between_repeats();
+        let may_delete = async {
+            given_up.cancelled().await;
+            let _ = timeout(REPEATED_WRITE_TIMEOUT, between_repeats).await;
+        };
         tokio::select! {
             // The key is deleted with the lease.
             () = core.closing() => return,
-            () = given_up.cancelled() => {}
+            () = may_delete => {}
             () = self.serve(&mut orders) => return,
         }
 
@@ -316,7 +324,7 @@ impl KeyTask {
             // The name of the key can contain the lease, so a new lease can mean a new key.
             let key = self.name.key(lease.id);
             if self.writer.key() != key {
-                self.writer = KeyWriter::new(key);
+                self.writer.rename(key);
                 self.watch = None;
                 if let Some(number) = self.name.number() {
                     self.core.numbers.date(number, self.core.kv.known().revision());
