@@ -191,7 +191,7 @@ impl Engine {
     }
 
     pub(crate) fn needs_tick(&self) -> bool {
-        !self.awaiting_tick.is_empty()
+        !self.awaiting_tick.is_empty() || !self.context.may_rewrite()
     }
 
     /// Returns what waits for a retry token. The owner [settles](Self::settle) when there is one.
@@ -199,8 +199,10 @@ impl Engine {
         self.context.throttled.first_refilled()
     }
 
-    /// Watches the keys that are not young any more, hedges slow reads, and forgets the queues without places.
+    /// Watches the keys that are not young any more, hedges slow reads, counts the pause between rewrites of the
+    /// session key, and forgets the queues without places.
     pub(crate) fn tick(&mut self) {
+        self.context.ticks_until_rewrite = self.context.ticks_until_rewrite.saturating_sub(1);
         for prefix in take(&mut self.awaiting_tick) {
             if self.queues[&prefix].is_idle() {
                 self.queues.remove(&prefix);
@@ -231,6 +233,7 @@ impl Engine {
         while let Some(prefix) = self.changed.pop() {
             self.settle_queue(prefix);
         }
+        self.context.pause_after_rewrites();
         *retry_tokens = self.context.retry_tokens;
         take(&mut self.context.outputs)
     }

@@ -2,6 +2,7 @@
 //! happen. All promises are checked here, too.
 
 mod crowds;
+mod rewrites;
 mod tries;
 
 use super::messages::HandOff::{AfterDeletion, AtOnce};

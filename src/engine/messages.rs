@@ -49,10 +49,13 @@ pub(crate) struct Limits {
     pub(crate) chunk: usize,
     /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
     pub(crate) in_flight_permits: usize,
+    /// For how many ticks after a rewrite of the session key no other is sent. A key that a late request has created
+    /// again can block its queue for so long. That has to stay below 2 s, also if ticks are a little late.
+    pub(crate) rewrite_pause: u32,
 }
 
 impl Limits {
-    pub(crate) const USUAL: Self = Self { list: 48, long: 256, chunk: 100, in_flight_permits: 64 };
+    pub(crate) const USUAL: Self = Self { list: 48, long: 256, chunk: 100, in_flight_permits: 64, rewrite_pause: 36 };
 }
 
 /// What a caller asks for.

@@ -31,6 +31,8 @@ pub(super) struct Context {
     pub(super) config: Arc<EngineConfig>,
     /// The mod revision of the session key.
     pub(super) session_key_revision: Revision,
+    /// What is left of the pause after its last rewrite.
+    pub(super) ticks_until_rewrite: u32,
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
     /// How many more of them may be hedges or retries.
@@ -216,6 +218,8 @@ struct Exits {
     plain: VecDeque<Key>,
     /// These need a rewrite of the session key, too.
     voiding: VecDeque<Key>,
+    /// Places whose keys were deleted without that rewrite. They wait until the next one may be sent.
+    awaiting_rewrite: BTreeSet<PlaceId>,
     /// Requests on their way that only delete. A tick forgets them, so that those that hang keep nobody waiting.
     chunks: Vec<RequestId>,
     /// The size of the last chunk that etcd has refused.
@@ -228,6 +232,7 @@ impl Context {
             in_flight_permits: config.limits.in_flight_permits,
             config: Arc::new(config),
             session_key_revision: 0,
+            ticks_until_rewrite: 0,
             retry_tokens: RetryTokens::default(),
             throttled: Throttled::default(),
             outputs: Vec::new(),
@@ -324,7 +329,8 @@ impl Queue {
 
     pub(super) fn needs_tick(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
-        self.is_idle() || has_young || self.has_read_to_hedge() || !self.exits.chunks.is_empty()
+        let has_exits = !self.exits.chunks.is_empty() || !self.exits.awaiting_rewrite.is_empty();
+        self.is_idle() || has_young || self.has_read_to_hedge() || has_exits
     }
 
     pub(super) fn tick(&mut self) {

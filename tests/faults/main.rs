@@ -20,5 +20,7 @@ mod restored_groups;
 mod restored_locks;
 mod restored_often;
 mod slow;
+mod stall;
+mod steady;
 mod storms;
 mod too_large;

@@ -5,6 +5,8 @@ mod common;
 #[allow(dead_code, reason = "the tests of partitions need more of it")]
 #[path = "../elections/replicas.rs"]
 mod replicas;
+#[path = "../faults/steady.rs"]
+mod steady;
 
 mod fake_cost;
 mod half_working;
@@ -13,6 +15,7 @@ mod large_fleet;
 mod latency;
 mod opening;
 mod rewind;
+mod stall;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -75,7 +75,7 @@ impl Queue {
                 self.order.parked.insert(id);
                 continue;
             }
-            let has_to_follow = place.follows.iter().any(|leaving| self.places.contains_key(leaving));
+            let has_to_follow = place.follows.iter().any(|leaving| self.awaits_deletion(*leaving));
             let may_go = !has_to_follow && self.acquire_retry(context, id);
             if !may_go {
                 held_back.push(id);
@@ -206,7 +206,11 @@ impl Queue {
         }
         if !self.has_room(id, &listing.keys, Revision::MAX) {
             let leaving = listing.keys.iter().filter(|listed| self.stage_of(&listed.key) == Some(Stage::Ended));
-            self.place(id).follows = leaving.map(|listed| self.owners[&listed.key]).collect();
+            let follows: Vec<_> = leaving.map(|listed| self.owners[&listed.key]).collect();
+            for leaving in &follows {
+                self.ensure_deletion(*leaving);
+            }
+            self.place(id).follows = follows;
         }
         let step = match &mut self.place(id).tries {
             _ if listing.cut.is_some() => Step::Peek(NO_LIST_LIMIT),

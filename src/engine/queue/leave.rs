@@ -3,7 +3,9 @@
 //! 1. A place waits for the reply to its last request before it leaves. The reply tells whether there is a key.
 //! 2. If a request that creates the key may still be on its way, the deletion also rewrites the session key. If etcd
 //!    refuses that, the key is deleted at once, and again later with the rewrite.
-//! 3. A key is used again only if no request for it can be on its way. A rewrite is not enough for that, because a
+//! 3. A rewrite voids the requests of all other places, too. These grow old, are hedged, and need rewrites in turn. So
+//!    a pause follows each rewrite. Keys that leave meanwhile are deleted at once, and again together at its end.
+//! 4. A key is used again only if no request for it can be on its way. A rewrite is not enough for that, because a
 //!    rewind can bring the old one back.
 
 use std::mem::take;
@@ -17,6 +19,23 @@ use crate::error::Loss;
 
 /// How many requests delete keys at the same time. Keys that come meanwhile share the next request.
 const CONCURRENT_DELETIONS: usize = 2;
+
+impl Context {
+    pub(in crate::engine) fn may_rewrite(&self) -> bool {
+        self.ticks_until_rewrite == 0
+    }
+
+    /// Begins the pause if rewrites are about to be sent. All queues have had their turn by now.
+    pub(in crate::engine) fn pause_after_rewrites(&mut self) {
+        let is_rewrite = |output: &Output| match output {
+            Output::Send(request) => matches!(request.op, Op::Leave { voids: true, .. }) && !request.is_hedge,
+            _ => false,
+        };
+        if self.outputs.iter().any(is_rewrite) {
+            self.ticks_until_rewrite = self.config.limits.rewrite_pause;
+        }
+    }
+}
 
 impl Queue {
     pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_off: HandOff) {
@@ -48,16 +67,34 @@ impl Queue {
         }
     }
 
+    /// Returns whether the key of a place that has ended is still to be deleted, as far as is known.
+    pub(super) fn awaits_deletion(&self, id: PlaceId) -> bool {
+        self.places.contains_key(&id) && !self.exits.awaiting_rewrite.contains(&id)
+    }
+
+    /// A list has shown the key of a place that has ended. A late request may have created it again.
+    pub(super) fn ensure_deletion(&mut self, id: PlaceId) {
+        let was_deleted = self.exits.awaiting_rewrite.remove(&id);
+        if was_deleted {
+            self.exits.voiding.push_back(self.places[&id].key.clone());
+        }
+    }
+
     /// Returns how many keys fit into a transaction. etcd may allow fewer operations than usual.
     pub(super) fn chunk_size(&self, context: &Context) -> usize {
         self.exits.refused.map_or(context.config.limits.chunk, |refused| (refused / 2).max(1))
     }
 
     pub(super) fn send_deletions(&mut self, context: &mut Context) {
+        if context.may_rewrite() {
+            for id in take(&mut self.exits.awaiting_rewrite) {
+                self.exits.voiding.push_back(self.places[&id].key.clone());
+            }
+        }
         let size = self.chunk_size(context);
         loop {
             let (keys, voids) = if !self.exits.voiding.is_empty() {
-                (&mut self.exits.voiding, true)
+                (&mut self.exits.voiding, context.may_rewrite())
             } else if !self.exits.plain.is_empty() && self.exits.chunks.len() < CONCURRENT_DELETIONS {
                 (&mut self.exits.plain, false)
             } else {
@@ -91,7 +128,9 @@ impl Queue {
             let deletion = if existed || may_vanish { Deletion::Confirmed } else { Deletion::NoKey };
             context.tell(id, PlaceEvent::Left(deletion));
             if may_reappear && !voids {
-                self.exits.voiding.push_back(key.clone());
+                // The next deletion is expected to find no key.
+                self.place(id).may_vanish = true;
+                self.exits.awaiting_rewrite.insert(id);
             } else {
                 self.forget(context, id);
             }

@@ -115,7 +115,7 @@ impl Plan {
             limits: if rng.bool() {
                 Limits::USUAL
             } else {
-                Limits { list: 2, chunk: 2, in_flight_permits: rng.usize(1..4), ..Limits::USUAL }
+                Limits { list: 2, chunk: 2, in_flight_permits: rng.usize(1..4), rewrite_pause: 2, ..Limits::USUAL }
             },
             is_direct: rng.u8(..3) == 0,
             hides_leases: rng.bool(),

@@ -1,0 +1,60 @@
+//! Stories of places that leave while a request for their key may still be on its way.
+
+use super::*;
+
+/// Lets a task hold, although its first request has not reached etcd yet.
+fn hold_unsure(world: &mut World, t: usize) {
+    play(world, &[Acquire(t, Wait), Delay(0), Advance(0), Advance(0)]);
+    assert!(world.holds(t));
+}
+
+/// Task 0 has left, with a rewrite at once. The last task has another name.
+fn in_a_pause() -> World {
+    let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 3], 1) });
+    hold_unsure(&mut world, 0);
+    play(&mut world, &[Release(0, AtOnce)]);
+    assert!(matches!(sent(&world)[..], [Op::Leave { voids: true, .. }]));
+    world.calm_down();
+    world
+}
+
+#[test]
+fn keys_that_leave_in_a_pause_are_deleted_at_once_and_rewrite_together_at_its_end() {
+    let mut world = in_a_pause();
+    for t in [1, 2] {
+        hold_unsure(&mut world, t);
+        play(&mut world, &[Release(t, AtOnce), Advance(0), Advance(0)]);
+        assert_eq!(keys(&world), 0);
+    }
+    play(&mut world, &[Straggle(0), Straggle(0)]);
+    assert_eq!(keys(&world), 2);
+    for _ in 0..Limits::USUAL.rewrite_pause {
+        assert!(sent(&world).is_empty());
+        play(&mut world, &[Tick(0)]);
+    }
+    assert!(matches!(sent(&world)[..], [Op::Leave { voids: true, .. }, Op::Leave { voids: true, .. }]));
+    world.calm_down();
+    assert_eq!(keys(&world), 0);
+}
+
+#[test]
+fn a_pause_also_ends_in_an_idle_session() {
+    let mut world = in_a_pause();
+    world.replay(&[]);
+    world.report(0, |engine| assert!(engine.context.may_rewrite()));
+}
+
+/// It meets the key before its deletion, or after the late request has created it again.
+#[test]
+fn a_try_does_not_wait_for_the_end_of_a_pause() {
+    let before = [Acquire(0, Try), Advance(1), Advance(1)];
+    let after = [Advance(0), Advance(0), Straggle(0), Acquire(0, Try)];
+    for events in [&before[..], &after] {
+        let mut world = in_a_pause();
+        hold_unsure(&mut world, 1);
+        play(&mut world, &[Release(1, AtOnce)]);
+        play(&mut world, events);
+        world.calm_down();
+        assert!(world.holds(0));
+    }
+}
