@@ -12,6 +12,7 @@ mod fleet;
 mod guide;
 mod jobs;
 mod kine;
+mod late_helper;
 mod messages;
 mod namespaces;
 mod operations;

@@ -22,13 +22,14 @@ impl Hold {
         self.key_without_effect()
     }
 
-    /// Waits while renewals fail, because a command would have to end at once.
+    /// Waits while renewals fail, because a command would have to end at once. Fails if the hold has ended.
     pub(crate) async fn safe(&self, session: &Session) -> Result<(), Loss> {
         let mut health = session.health();
         tokio::select! {
-            loss = self.lost() => Err(loss),
-            _ = health.wait_for(Health::is_safe) => Ok(()),
+            loss = self.lost() => return Err(loss),
+            _ = health.wait_for(Health::is_safe) => {}
         }
+        if self.is_valid() { Ok(()) } else { Err(self.lost().await) }
     }
 
     /// Completes when a leader has to transfer to a higher priority.

@@ -3,7 +3,9 @@
 //! 1. The kernel's parent-death signal reaches only the command, not its children, and only if `tenure` dies. The
 //!    helper gets every renewal through a pipe. If the pipe closes, or if no renewal arrives in time, it kills the
 //!    processes.
-//! 2. It starts before the command. If `tenure` is killed, the helper ends after the last process of the command.
+//! 2. The command starts only when the helper has its own session, and has blocked its signals. Until then, whatever
+//!    ends `tenure` can end the helper, too.
+//! 3. If `tenure` is killed, the helper ends after the last process of the command.
 
 use std::env;
 use std::fs::File;
@@ -17,11 +19,20 @@ use nix::sys::signal::SigSet;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, setsid};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::ChildStderr;
+use tokio::time::timeout;
 
 use super::descendants::Descendants;
 use super::launcher;
 
 const ASKED: &str = "__guard-group";
+
+/// What the helper writes to its standard error when it is ready. Warnings of the dynamic linker may come before it.
+const READY: u8 = 0;
+
+/// How long a hold waits for that.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest pause between two checks whether killed processes have ended.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,17 +44,20 @@ pub(crate) struct KillHelper {
 }
 
 impl KillHelper {
-    /// The helper keeps `kept` open for as long as it lives.
-    pub(crate) fn start(descendants: &Descendants, kept: Option<File>) -> io::Result<Self> {
+    /// Returns when the helper is ready. It keeps `kept` open for as long as it lives. Dropping the future ends it.
+    pub(crate) async fn start(descendants: &Descendants, kept: Option<File>) -> io::Result<Self> {
         let mut command = launcher::this_program()?;
         command.arg(ASKED).arg(descendants.session.to_string()).args(descendants.mark.map(|mark| mark.to_string()));
-        command.stdin(Stdio::piped()).stdout(kept.map_or_else(Stdio::null, Stdio::from)).stderr(Stdio::null());
+        command.stdin(Stdio::piped()).stdout(kept.map_or_else(Stdio::null, Stdio::from)).stderr(Stdio::piped());
         launcher::set_terminal_stops(true);
         let mut process = command.spawn()?;
         let pipe = process.stdin.take().expect("it is piped");
+        let stderr = process.stderr.take().expect("it is piped");
+        let helper = Self { process, pipe };
         // If the helper was stopped, the watchdog must not wait for it.
-        ioctl_fionbio(&pipe, true)?;
-        Ok(Self { process, pipe })
+        ioctl_fionbio(&helper.pipe, true)?;
+        until_ready(ChildStderr::from_std(stderr)?).await?;
+        Ok(helper)
     }
 
     /// Lets the helper kill the command, whose group this is, after `time`, unless this is called again before. If
@@ -62,6 +76,17 @@ impl Drop for KillHelper {
     }
 }
 
+async fn until_ready(stderr: ChildStderr) -> io::Result<()> {
+    let mut written = Vec::new();
+    let read = timeout(READY_TIMEOUT, BufReader::new(stderr).read_until(READY, &mut written)).await;
+    match read {
+        Ok(Ok(_)) if written.ends_with(&[READY]) => Ok(()),
+        Ok(Ok(_)) => Err(io::Error::other("the kill helper has ended before it was ready")),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Err(io::Error::other(format!("the kill helper is not ready after {READY_TIMEOUT:?}"))),
+    }
+}
+
 /// Runs the helper, if this process was started as one.
 pub(crate) fn run_if_asked() -> Option<u8> {
     let mut args = env::args_os().skip(1);
@@ -76,6 +101,7 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     // Does not use `Stdin`, which would buffer what it reads.
     let pipe = io::stdin().as_fd().try_clone_to_owned().ok()?;
     let mut descendants = Descendants { mark, session, ..Descendants::unmarked() };
+    let _ = io::stderr().write_all(&[READY]);
     guard(&mut descendants, pipe.into());
     descendants.kill();
     let mut pause = Duration::from_micros(250);

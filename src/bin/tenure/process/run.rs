@@ -32,9 +32,20 @@ pub(crate) async fn command(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
+    let prepared = tokio::select! {
+        // What arrives before the command begins is not for the command.
+        biased;
+        signal = signals.ending() => return Ok(Exit::by(signal)),
+        prepared = prepare(session, &hold, lease_dir) => prepared,
+    };
+    let prepared = match prepared {
+        Ok(prepared) => prepared,
+        // A signal for the whole group ends a helper that is not ready, and that may be noticed first.
+        Err(failure) => return signals.told_to_end().map(Exit::by).ok_or(failure),
+    };
     output.hold_aside(HoldEvent::Held, &hold);
     let hold = Arc::new(hold);
-    let ended = watch(session, &hold, options, lease_dir, on_end, signals, output).await?;
+    let ended = watch(session, &hold, options, prepared, on_end, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
 
     // Another process may hold by now, so the command's own exit code does not count.
@@ -98,6 +109,23 @@ async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) 
     Err(failure)
 }
 
+/// What has to be there before the command starts.
+struct Prepared<'a> {
+    descendants: Descendants,
+    kill_helper: KillHelper,
+    lease_dir: Option<&'a Path>,
+}
+
+/// Starts the helper, so that the command never runs without a process that can kill it. That takes time, so the hold
+/// is checked again.
+async fn prepare<'a>(session: &Session, hold: &Hold, lease_dir: Option<&'a Path>) -> Result<Prepared<'a>, Failure> {
+    let descendants = Descendants::marked();
+    let lock = lease_lock::take(lease_dir, hold.lease()).map_err(cannot_start("a process"))?;
+    let kill_helper = KillHelper::start(&descendants, lock).await.map_err(cannot_start("a process"))?;
+    hold.safe(session).await.map_err(|loss| Failure::of(hold.name(), &loss.into()))?;
+    Ok(Prepared { descendants, kill_helper, lease_dir })
+}
+
 fn start<'a>(
     under: UnderHold<'a>,
     command: &[OsString],
@@ -143,15 +171,11 @@ async fn watch(
     session: &Session,
     hold: &Arc<Hold>,
     options: &HoldOptions,
-    lease_dir: Option<&Path>,
+    Prepared { descendants, kill_helper, lease_dir }: Prepared<'_>,
     on_end: impl Fn(),
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
-    // The helper starts first, so that the command never runs without a process that can kill it.
-    let descendants = Descendants::marked();
-    let kill_helper = lease_lock::take(lease_dir, hold.lease()).and_then(|lock| KillHelper::start(&descendants, lock));
-    let kill_helper = kill_helper.map_err(cannot_start("a process"))?;
     let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
     let mut job = start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
 
