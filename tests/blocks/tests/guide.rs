@@ -1,5 +1,6 @@
 //! The blocks of the guide that need further crates do what their pages say.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -57,6 +58,44 @@ async fn a_cron_expression_is_a_schedule() -> Result<()> {
     };
     block!(jobs, 2);
     assert!(stop.is_cancelled());
+    Ok(())
+}
+
+/// The slots that the page's daily job runs in the two days from `date`, beginning with the one that it makes up for.
+///
+/// The page's times begin a week before the real date, so `date` has to be in the future.
+async fn daily_slots(date: &str) -> Result<Vec<String>> {
+    let etcd = FakeEtcd::new();
+    etcd.set_date(chrono::DateTime::parse_from_rfc3339(date)?);
+    let session = etcd.session(Duration::from_secs(3600)).await?;
+    let shutdown = CancellationToken::new();
+    let stop = shutdown.clone();
+    tokio::spawn(async move {
+        tokio::time::sleep(Duration::from_secs(48 * 3600)).await;
+        stop.cancel();
+    });
+    let mut slots = Vec::new();
+    let report = |slot: Arc<tenure::ScheduledSlot>| {
+        slots.push(slot.id().to_owned());
+        async { anyhow::Ok(()) }
+    };
+    block!(jobs, 2);
+    Ok(slots)
+}
+
+/// Berlin has no 02:30 on 26 March.
+#[tokio::test(start_paused = true)]
+async fn a_daily_job_runs_once_when_summer_time_begins() -> Result<()> {
+    let slots = daily_slots("2090-03-25T12:00:00Z").await?;
+    assert_eq!(slots, ["2090-03-25T01:30:00Z", "2090-03-26T01:00:00Z", "2090-03-27T00:30:00Z"]);
+    Ok(())
+}
+
+/// Berlin has 02:30 twice on 29 October.
+#[tokio::test(start_paused = true)]
+async fn a_daily_job_runs_once_when_summer_time_ends() -> Result<()> {
+    let slots = daily_slots("2090-10-28T12:00:00Z").await?;
+    assert_eq!(slots, ["2090-10-28T00:30:00Z", "2090-10-29T00:30:00Z", "2090-10-30T01:30:00Z"]);
     Ok(())
 }
 
