@@ -1,5 +1,8 @@
 //! How long opening a session may take. Its steps share the time: the connect options, the look-up, the login, and the
 //! lease.
+//!
+//! Each try for the lease has 5 s for its two writes, or half of the TTL if that is less. So a TTL above the default
+//! does not help on a slow etcd. Further tries help if writes take about 2 s.
 
 use std::time::Duration;
 

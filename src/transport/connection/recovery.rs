@@ -27,6 +27,17 @@
 //! | `search.rs` | names are resolved again | a hanging member hides its new address for 30 s |
 //! | `search.rs` | an address that has failed is dialled again soon | a hanging member hides a restarted one for up to 5 s |
 //! | `links.rs` | a request stops waiting for the search | the user's own requests take 30 s |
+//!
+//! The price is that a member that hangs looks like one that is slow, so the session leaves it later:
+//!
+//! | situation during a recovery | delay |
+//! |---|---|
+//! | behind a load balancer, the member hangs, is down, or its packets are dropped | 2 s or more |
+//! | the member has just answered slowly, and then hangs | up to 10 s, although other members serve |
+//! | the user's own client, or a proxy that spreads requests, sends one to a member that hangs | about 5 s, each time that it does |
+//! | on the user's own client, the member hangs, and then its machine is reset | up to 7 s |
+//! | the member hangs, and its name gets a new address | up to 5 s |
+//! | a new connection goes dead, and the system is not Linux or the user's options have no pings | up to 30 s |
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, Weak};

@@ -8,6 +8,8 @@
 //! 2. A member that lags may still get to the index. So it must also serve a linearizable read: then it has applied
 //!    every index that its cluster has put into a token.
 //! 3. The transport then refuses that token in etcd's place, and the client logs in again.
+//!
+//! The check costs a few reads every 5 s while requests hang, as behind nginx with a member that hangs.
 
 use std::future::ready;
 use std::sync::Mutex;

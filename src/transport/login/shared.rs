@@ -8,6 +8,9 @@
 //! 3. If etcd refuses the password that it has accepted before, callers get that refusal again during pauses that
 //!    double. Any other password goes to etcd at once, so that `update_user` never waits.
 //! 4. A login ends with the last client.
+//!
+//! The session shortens the pauses just before jeopardy and the deadline. It can stay healthy while its login is
+//! refused, because an older etcd, such as 3.4.23, goes on renewing the lease.
 
 use std::collections::HashMap;
 use std::future::ready;
