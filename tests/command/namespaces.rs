@@ -11,7 +11,8 @@ use super::cli::{code, json_of};
 use super::fleet::forget_all;
 use super::permissions::with_role;
 use super::shown::{is_served, rows, serve};
-use crate::common::command::{Running, tenure};
+use crate::common::command::{Running, program, tenure};
+use crate::common::tools::TENURE;
 use crate::common::{LONG, TestResult, World, on_etcd, opened, soon, until};
 
 async fn open(world: &World, namespace: &str) -> TestResult<Session> {
@@ -85,7 +86,7 @@ async fn once_refuses_the_job_of_another_namespace() -> TestResult {
         let once = ["once", "prod/report", "monday", "--", "true"];
         put_overdue(world, "prod/~session/job/report").await?;
         let (exit, said) = code(world, &once).await?;
-        assert!(exit == Some(2) && said.contains(r#"--namespace "prod/" and the name "report""#), "{said}");
+        assert!(exit == Some(2) && said.contains("--namespace prod/ and the name report"), "{said}");
         assert!(said.contains("etcdctl del -- 'prod/~session/job/report'"), "{said}");
         // A job that already runs under the whole name goes on.
         world.client().delete("prod/~session/job/report", None).await?;
@@ -105,7 +106,7 @@ async fn a_schedule_and_show_tell_of_the_same_job_in_another_namespace() -> Test
     let mut schedule = tenure(world, &["once", "--every=1h", "prod/report", "--", "true"]);
     let mut schedule = schedule.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut notes = BufReader::new(schedule.stderr.take().unwrap()).lines();
-    while !soon("a warning", notes.next_line()).await?.unwrap().contains(r#"--namespace "prod/""#) {}
+    while !soon("a warning", notes.next_line()).await?.unwrap().contains("--namespace prod/") {}
 
     until("show says which status has failed", async || {
         let said = code(world, &["show", "prod/report"]).await.unwrap().1;
@@ -121,7 +122,7 @@ async fn revoke_says_asked_only_of_holders_that_can_hear_it() -> TestResult {
         let (inner, outer) = (open(world, "prod/").await?, open(world, "").await?);
         let deaf = inner.rwlock("index").read().await?;
         let (exit, said) = code(world, &["revoke", "--timeout=10", "prod/index"]).await?;
-        assert!(exit == Some(2) && said.contains(r#"--namespace "prod/" and the name "index""#), "{said}");
+        assert!(exit == Some(2) && said.contains("--namespace prod/ and the name index"), "{said}");
 
         let hearing = outer.rwlock("prod/index").read().await?;
         let mut revoke = Running::start(tenure(world, &["revoke", "prod/index"]))?;
@@ -130,7 +131,7 @@ async fn revoke_says_asked_only_of_holders_that_can_hear_it() -> TestResult {
         deaf.unlock().await?;
 
         let (exit, said) = code(world, &["revoke", "--namespace=prod/", "index"]).await?;
-        assert!(exit == Some(2) && said.contains(r#"--namespace "" and the name "prod/index""#), "{said}");
+        assert!(exit == Some(2) && said.contains("--namespace '' and the name prod/index"), "{said}");
         hearing.unlock().await?;
         revoke.ends_with(2).await?;
         inner.close().await?;
@@ -155,4 +156,17 @@ async fn a_user_who_may_not_read_the_namespace_sees_its_lock_but_cannot_ask() ->
         Ok(session.close().await?)
     })
     .await
+}
+
+#[tokio::test]
+async fn a_shell_reads_the_namespace_and_the_name_from_the_hint() -> TestResult {
+    let world = &World::start().await?;
+    for (namespace, name) in [("team$a/", "it's"), ("$(echo x) `id`/", "a*\\b")] {
+        assert_eq!(code(world, &["once", "--namespace", namespace, name, "monday", "--", "true"]).await?.0, Some(0));
+        let said = code(world, &["once", &format!("{namespace}{name}"), "monday", "--", "true"]).await?.1;
+        let hint = said.split_once(": use ").and_then(|(_, hint)| hint.split(';').next()).ok_or(&*said)?;
+        let copied = format!("\"$0\" once {} monday -- false", hint.replace(" and the name", ""));
+        assert!(program("sh", world, &["-c", &copied, TENURE]).output().await?.status.success(), "{copied}");
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`reader`] | Which requests are sent? |
 //! | [`queues`] | Which keys form a queue, and who holds? |
-//! | [`removal`] | Which command removes a key? |
+//! | [`shell`] | How is a name or a command written for a shell? |
 //! | [`sessions`] | Who owns a lease, and which priority has a candidate? |
 //! | [`namespaces`] | Which namespaces can a name belong to? |
 //! | [`pools`] | Which queues form a pool of numbers? |
@@ -19,6 +19,6 @@ pub(crate) mod partitions;
 pub(crate) mod pools;
 pub(crate) mod queues;
 pub(crate) mod reader;
-mod removal;
 pub(crate) mod sessions;
+pub(crate) mod shell;
 pub(crate) mod snapshot;

@@ -10,8 +10,8 @@ use tenure::{JobStatus, JobTry};
 
 use super::namespaces::Spelling;
 use super::queues::{KeyPrefix, Place};
-use super::removal::removal;
 use super::sessions::Sessions;
+use super::shell::removal;
 
 /// The kind of a job's line.
 pub(crate) const JOB: &str = "job";

@@ -5,6 +5,8 @@
 
 use std::{fmt, iter};
 
+use super::shell::quoted;
+
 /// One way to divide a path into a namespace and a name.
 #[derive(Clone, Copy)]
 pub(crate) struct Spelling<'a> {
@@ -20,8 +22,14 @@ impl<'a> Spelling<'a> {
     }
 }
 
+/// Quotes both parts for a shell.
 impl fmt::Display for Spelling<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "--namespace {:?} and the name {:?}", self.namespace, self.name)
+        let (Some(namespace), Some(name)) = (quoted(self.namespace.as_bytes()), quoted(self.name.as_bytes())) else {
+            return f.write_str("its own --namespace and name");
+        };
+        // As a word of its own, it would be taken for a flag.
+        let separator = if self.namespace.starts_with('-') { '=' } else { ' ' };
+        write!(f, "--namespace{separator}{namespace} and the name {name}")
     }
 }

@@ -11,7 +11,7 @@ use tenure::etcd_client::proto::PbKeyValue;
 use tenure::{Kind, Waiter};
 
 use super::pools::PoolPart;
-use super::removal::removal;
+use super::shell::removal;
 
 /// The part of a path below which keys belong to no queue.
 pub(super) const SESSION: &str = "~session";

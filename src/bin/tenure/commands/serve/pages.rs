@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::metrics;
 use super::summary::{Row, Shown};
+use crate::cluster::shell::quoted;
 use crate::output::json_escapes;
 use crate::printable::printable;
 
@@ -171,6 +172,7 @@ fn news(prefix: &str, last: Option<&Shown>, now: &Shown) -> Value {
     json!({
         "first": last.is_none(),
         "prefix": prefix,
+        "demo": quoted(format!("{prefix}demo").as_bytes()),
         "time": now.time,
         "revision": now.revision,
         "away": now.away,

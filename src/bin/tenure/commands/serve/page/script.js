@@ -233,7 +233,7 @@ function take(news) {
   state(news.away ? `etcd does not answer: ${news.away}` : "Live", Boolean(news.away));
   text($("#revision"), `revision ${news.revision}`);
   text($("#prefix"), news.prefix ? `prefix ${news.prefix}` : "no prefix");
-  text($("#empty code"), `tenure lock ${news.prefix}demo`);
+  text($("#empty code"), `tenure lock ${news.demo ?? "NAME"}`);
   if (!opened) table();
   else if (news.first || news.gone.some(concerns) || news.names.some((name) => concerns(name.name))) details();
 }

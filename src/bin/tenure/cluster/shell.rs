@@ -1,26 +1,31 @@
-//! The command that removes a key, safe to copy from a terminal or a page into a shell.
+//! Words and commands that are safe to copy from a terminal or a page into a shell.
 
 use crate::printable::printable;
 
-/// Returns `None` if no such command can name exactly this key.
-pub(super) fn removal(key: &[u8]) -> Option<String> {
+/// Returns what a shell reads as the one argument `word`, or `None` if nothing names exactly that.
+pub(crate) fn quoted(word: &[u8]) -> Option<String> {
     // No argument has a NUL, and `$(..)` drops a line break at its end. U+FFFD may stand for bytes that are no text.
-    let text = str::from_utf8(key).ok();
-    if key.contains(&0) || key.ends_with(b"\n") || text.is_some_and(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+    let text = str::from_utf8(word).ok();
+    if word.contains(&0) || word.ends_with(b"\n") || text.is_some_and(|text| text.contains(char::REPLACEMENT_CHARACTER))
+    {
         return None;
     }
     // Our own output escapes what is not printable, and a browser joins spaces.
-    let Some(key) = text.filter(|text| printable(text) == *text && !text.contains("  ")) else {
-        let format: String = key.iter().copied().map(for_printf).collect();
-        return Some(format!(r#"etcdctl del -- "$(printf '{format}')""#));
+    let Some(text) = text.filter(|text| printable(text) == *text && !text.contains("  ")) else {
+        let format: String = word.iter().copied().map(for_printf).collect();
+        return Some(format!(r#""$(printf '{format}')""#));
     };
-    let is_plain =
-        !key.starts_with('-') && key.chars().all(|letter| letter.is_alphanumeric() || "/-_.".contains(letter));
-    Some(if is_plain {
-        format!("etcdctl del {key}")
-    } else {
-        format!("etcdctl del -- '{}'", key.replace('\'', r"'\''"))
-    })
+    let is_plain = !text.is_empty()
+        && !text.starts_with('-')
+        && text.chars().all(|letter| letter.is_alphanumeric() || "/-_.".contains(letter));
+    Some(if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) })
+}
+
+/// Returns the command that removes exactly this key, if there is one.
+pub(super) fn removal(key: &[u8]) -> Option<String> {
+    let word = quoted(key)?;
+    let end_of_flags = if word.as_bytes() == key { "" } else { "-- " };
+    Some(format!("etcdctl del {end_of_flags}{word}"))
 }
 
 fn for_printf(byte: u8) -> String {
