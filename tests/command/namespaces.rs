@@ -106,13 +106,14 @@ async fn a_schedule_and_show_tell_of_the_same_job_in_another_namespace() -> Test
     let mut schedule = tenure(world, &["once", "--every=1h", "prod/report", "--", "true"]);
     let mut schedule = schedule.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut notes = BufReader::new(schedule.stderr.take().unwrap()).lines();
-    while !soon("a warning", notes.next_line()).await?.unwrap().contains("--namespace prod/") {}
+    while !soon("a warning", notes.next_line()).await?.unwrap().contains("another namespace: use --namespace") {}
 
-    until("show says which status has failed", async || {
-        let said = code(world, &["show", "prod/report"]).await.unwrap().1;
-        said.contains("etcdctl del -- 'prod/~session/job/report'")
-    })
-    .await;
+    until("the newer success is shown", async || rows(world, &["ls"]).await[0].starts_with("prod/report job 0 0 done"))
+        .await;
+
+    assert_eq!(code(world, &["once", "--namespace=prod/", "report", "tuesday", "--", "false"]).await?.0, Some(1));
+    let said = code(world, &["show", "prod/report"]).await?.1;
+    assert!(said.contains("etcdctl del -- 'prod/~session/job/report'"), "{said}");
     Ok(schedule.kill().await?)
 }
 

@@ -113,12 +113,19 @@ impl Jobs {
 
     /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
     ///
-    /// If several namespaces have the job, one with a finding counts first, and then the one with the newest try.
+    /// If several namespaces have the job, ours is shown if its try is the newest. Otherwise one with a finding counts
+    /// first, and then the one with the newest try.
     pub(crate) fn get(&self, name: &str, queue: &[Box<Place>], revision: i64) -> Option<JobReport> {
         let statuses = self.statuses.get(name)?.iter().filter(|(_, status)| !self.has_expired(status));
-        let reports = statuses
-            .map(|(namespace, status)| self.report(name, self.spelling(name, namespace), status, queue, revision));
-        reports.max_by_key(|job| (job.finding().is_some(), job.last_try.as_ref().map(|last| last.token)))
+        let report = |(namespace, status): (&String, _)| {
+            self.report(name, self.spelling(name, namespace), status, queue, revision)
+        };
+        let tried = statuses.clone().filter(|(_, status)| status.last_try().is_some());
+        let newest = tried.max_by_key(|(_, status)| status.last_try().map(JobTry::token));
+        if let Some(own) = newest.filter(|(namespace, _)| **namespace == self.namespace) {
+            return Some(report(own));
+        }
+        statuses.map(report).max_by_key(|job| (job.finding().is_some(), job.last_try.as_ref().map(|last| last.token)))
     }
 
     fn report(
