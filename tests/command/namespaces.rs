@@ -13,7 +13,7 @@ use super::permissions::with_role;
 use super::shown::{is_served, rows, serve};
 use crate::common::command::{Running, program, tenure};
 use crate::common::tools::TENURE;
-use crate::common::{LONG, TestResult, World, on_etcd, opened, soon, until};
+use crate::common::{LONG, TestResult, World, get, on_etcd, opened, soon, until};
 
 async fn open(world: &World, namespace: &str) -> TestResult<Session> {
     Ok(opened(|| world.builder().namespace(namespace).identity("worker").ttl(LONG)).await?)
@@ -169,5 +169,30 @@ async fn a_shell_reads_the_namespace_and_the_name_from_the_hint() -> TestResult 
         let copied = format!("\"$0\" once {} monday -- false", hint.replace(" and the name", ""));
         assert!(program("sh", world, &["-c", &copied, TENURE]).output().await?.status.success(), "{copied}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn jobs_of_other_namespaces_cost_no_own_job_its_series() -> TestResult {
+    let world = &World::start().await?;
+    let put = async |key: &str, succeeded: u32, expires: u32| {
+        let new_year = |year| format!("{year}-01-01T00:00:00Z");
+        let status = json!({ "succeeded": new_year(succeeded), "expires": new_year(expires) });
+        world.client().put(key, status.to_string(), None).await
+    };
+    put("~session/job/backup", 2020, 9999).await?;
+    put("~session/job/yearly", 2020, 2022).await?;
+    put("~session/job/team/listed-0", 2020, 2022).await?;
+    for job in 0..120 {
+        put(&format!("team/~session/job/listed-{job}"), 2021, 9999).await?;
+        put(&format!("team/~session/job/former-{job}"), 2021, 2022).await?;
+    }
+    let (_server, address) = serve(world, &[]).await?;
+    is_served(&address, "/metrics", r#"jobs_failed{prefix="team/"}"#).await;
+    let page = get(&address, "/metrics").await?;
+    let series = |labels: &str| page.matches(&format!("job_last_success_timestamp_seconds{{{labels}")).count();
+    let names = ["backup", "yearly", "team/listed-", "team/former-"];
+    assert_eq!(names.map(|name| series(&format!("name=\"{name}"))), [1, 1, 1, 100]);
+    assert_eq!(series(""), 104);
     Ok(())
 }

@@ -97,14 +97,20 @@ impl Jobs {
     }
 
     /// Returns the jobs whose status has expired, with the Unix time of their last success. They are not listed any
-    /// more. Recurring jobs come first, so that generated names cannot displace them. Then the newest come first.
+    /// more.
     pub(crate) fn former(&self) -> impl Iterator<Item = (u64, &str)> {
         let unlisted = self.statuses.iter().filter(|(_, statuses)| !self.is_listed(statuses));
-        let mut expired: Vec<_> = unlisted
-            .filter_map(|(name, statuses)| Some((name, statuses.values().max_by_key(|status| status.succeeded())?)))
-            .collect();
-        expired.sort_by_key(|(name, status)| Reverse((status.has_recurred(), status.succeeded(), *name)));
-        expired.into_iter().filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))
+        last_successes(
+            unlisted.filter_map(|(name, statuses)| {
+                Some((name, statuses.values().max_by_key(|status| status.succeeded())?))
+            }),
+        )
+    }
+
+    /// Returns the same, as if there were no other namespace.
+    pub(crate) fn own_former(&self) -> impl Iterator<Item = (u64, &str)> {
+        let own = self.statuses.iter().filter_map(|(name, statuses)| Some((name, statuses.get(&self.namespace)?)));
+        last_successes(own.filter(|(_, status)| self.has_expired(status)))
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
@@ -177,6 +183,7 @@ impl Jobs {
             next: status.next().map(seconds),
             last_try,
             is_idle: queue.is_empty(),
+            is_own: self.statuses[name].get(&self.namespace).is_some_and(|own| !self.has_expired(own)),
             key: Self::status_key(job),
             has_namesake: self.statuses[name].len() > 1,
         }
@@ -211,6 +218,9 @@ pub(crate) struct JobReport {
     /// Nobody runs it or waits for it.
     #[serde(skip)]
     pub(crate) is_idle: bool,
+    /// Our namespace has a job of this name, whichever is shown.
+    #[serde(skip)]
+    pub(crate) is_own: bool,
     /// The key of its status.
     #[serde(skip)]
     key: String,
@@ -310,6 +320,13 @@ impl JobReport {
     pub(crate) fn lines(&self) -> Vec<String> {
         self.facts().into_iter().map(|(label, fact)| format!("{label:13}  {fact}")).collect()
     }
+}
+
+/// Recurring jobs come first, so that generated names cannot displace them. Then the newest come first.
+fn last_successes<'a>(jobs: impl Iterator<Item = (&'a String, &'a JobStatus)>) -> impl Iterator<Item = (u64, &'a str)> {
+    let mut jobs: Vec<_> = jobs.collect();
+    jobs.sort_by_key(|(name, status)| Reverse((status.has_recurred(), status.succeeded(), *name)));
+    jobs.into_iter().filter_map(|(name, status)| Some((seconds(status.succeeded()?), name.as_str())))
 }
 
 fn seconds(time: SystemTime) -> u64 {

@@ -1,5 +1,6 @@
 //! The cluster's locks as Prometheus metrics: by name where there are few names, by the first part of the name where
-//! there are many. The metrics of queues and those of jobs count their names apart.
+//! there are many. The metrics of queues and those of jobs count their names apart. Jobs of other namespaces never
+//! cost one of ours its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -14,8 +15,8 @@ use super::summary::{Row, Shown};
 use crate::cluster::jobs::{JobReport, JobState};
 use crate::printable::printable;
 
-/// The most series that one metric has for the names that are listed. Names or prefixes beyond that are added up under
-/// `other`.
+/// The most series that one metric has by the names that are listed, and the most by their prefixes. Prefixes beyond
+/// that are added up under `other`.
 const MAX_SERIES: usize = 100;
 
 /// Hand-offs per second are the mean of so many points of five seconds.
@@ -83,6 +84,10 @@ fn prefix_of(name: &str) -> &str {
     &name[..end]
 }
 
+fn named(name: &str) -> Labels {
+    vec![("name", label_of(name))]
+}
+
 /// Gives each row the label of its series.
 fn labelled<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> impl Iterator<Item = (Labels, &'a Row)> {
     let by_name = rows.clone().count() <= MAX_SERIES;
@@ -93,7 +98,7 @@ fn labelled<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> impl Iterator<It
             prefixes.insert(prefix);
         }
         let shared = if prefixes.contains(prefix) { prefix } else { "other" };
-        (vec![if by_name { ("name", label_of(&row.name)) } else { ("prefix", label_of(shared)) }], row)
+        (if by_name { named(&row.name) } else { vec![("prefix", label_of(shared))] }, row)
     })
 }
 
@@ -105,13 +110,16 @@ pub(super) fn render(shown: &Shown) -> String {
         sums.entry(labels).or_default().add(row, shown);
     }
     let mut job_sums = BTreeMap::new();
+    let has_few_own_jobs =
+        rows.clone().filter(|row| row.job.as_ref().is_some_and(|job| job.is_own)).count() <= MAX_SERIES;
     for (labels, row) in labelled(rows.filter(|row| row.job.is_some())) {
         if let Some(job) = &row.job {
+            let labels = if job.is_own && has_few_own_jobs { named(&row.name) } else { labels };
             job_sums.entry(labels).or_insert(JobSum::EMPTY).add(job);
         }
     }
     for (succeeded, name) in &shown.former_jobs {
-        job_sums.insert(vec![("name", label_of(name))], JobSum { succeeded: *succeeded, ..JobSum::EMPTY });
+        job_sums.entry(named(name)).or_insert(JobSum { succeeded: *succeeded, ..JobSum::EMPTY });
     }
 
     let mut registry = Registry::with_prefix("tenure_cluster");

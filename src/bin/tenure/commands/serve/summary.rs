@@ -36,7 +36,7 @@ const GROWING_QUEUE_THRESHOLD: usize = 10;
 /// etcd rounds the remaining time of a lease down to whole seconds.
 const TTL_ROUNDING: Duration = Duration::from_secs(1);
 
-/// Of how many jobs that have not run for long the last success is shown.
+/// Of how many jobs that have not run for long the last success is shown: of all, and of those in our namespace.
 const FORMER_JOBS: usize = 100;
 
 /// How many findings are shown at most.
@@ -96,7 +96,7 @@ pub(crate) struct Shown {
     /// By lease in hex: the seconds that remained when etcd last answered, and those for which it was granted.
     pub(crate) leases: BTreeMap<String, (u64, u64)>,
     pub(crate) findings: Vec<Finding>,
-    /// The last successes of jobs that have not run for long, with their names, the newest first.
+    /// The last successes of jobs that have not run for long, with their names. If a name comes twice, the first counts.
     pub(crate) former_jobs: Vec<(u64, String)>,
     /// Of all names, also of those that are gone.
     pub(crate) handoffs: u64,
@@ -186,6 +186,7 @@ impl Summary {
             let (granted, remaining) = model.lease(lease)?;
             Some((format!("{lease:x}"), (remaining.as_secs(), granted.as_secs())))
         });
+        let former_jobs = model.jobs.former().take(FORMER_JOBS).chain(model.jobs.own_former().take(FORMER_JOBS));
         Shown {
             time: now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
             revision: model.revision,
@@ -194,7 +195,7 @@ impl Summary {
             histories: self.histories.clone(),
             leases: leases.collect(),
             findings,
-            former_jobs: model.jobs.former().take(FORMER_JOBS).map(|(time, name)| (time, name.to_owned())).collect(),
+            former_jobs: former_jobs.map(|(time, name)| (time, name.to_owned())).collect(),
             handoffs: model.handoffs,
         }
     }
