@@ -81,19 +81,23 @@ async fn show_names_a_candidate_as_ls_does() -> TestResult {
 }
 
 #[tokio::test]
-async fn once_refuses_the_job_of_another_namespace() -> TestResult {
+async fn once_refuses_only_a_slot_that_is_done_in_another_namespace() -> TestResult {
     on_etcd(async |world: &World| {
-        let once = ["once", "prod/report", "monday", "--", "true"];
-        put_overdue(world, "prod/~session/job/report").await?;
-        let (exit, said) = code(world, &once).await?;
-        assert!(exit == Some(2) && said.contains("--namespace prod/ and the name report"), "{said}");
-        assert!(said.contains("etcdctl del -- 'prod/~session/job/report'"), "{said}");
+        let once = async |line: &str| code(world, &format!("once {line} -- true").split(' ').collect::<Vec<_>>()).await;
+        for slot in ["1/2%", "monday"] {
+            assert_eq!(once(&format!("--namespace=prod/ report {slot}")).await?.0, Some(0));
+        }
+        let expired = "prod/~session/once/report/sunday";
+        world.client().put(expired, r#"{"expires":"2021-01-01T00:00:00Z"}"#, None).await?;
+        for (slot, expected) in [("1/2%", 2), ("monday", 2), ("monday --again", 0), ("sunday", 0), ("tuesday", 0)] {
+            world.client().delete("~session/job/prod/report", None).await?;
+            let (exit, said) = once(&format!("prod/report {slot}")).await?;
+            assert!(exit == Some(expected) && said.contains("--namespace prod/ and the name report"), "{slot}: {said}");
+            assert!(said.contains("etcdctl del -- 'prod/~session/job/report'"), "{said}");
+        }
         // A job that already runs under the whole name goes on.
-        world.client().delete("prod/~session/job/report", None).await?;
-        assert_eq!(code(world, &once).await?.0, Some(0));
-        put_overdue(world, "prod/~session/job/report").await?;
-        assert_eq!(code(world, &once).await?.0, Some(0));
-        world.client().delete("prod/~session/job/report", None).await?;
+        assert_eq!(once("prod/report 1/2%").await?, (Some(0), String::new()));
+        world.client().delete(expired, None).await?;
         forget_all(world).await
     })
     .await

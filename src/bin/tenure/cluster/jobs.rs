@@ -70,13 +70,17 @@ impl Jobs {
         Spelling { namespace, name: &name[namespace.len() - self.namespace.len()..] }
     }
 
-    /// If only a namespace below ours has the job `name`, says so, and what to do.
-    pub(crate) fn elsewhere(&self, name: &str) -> Option<String> {
-        let statuses = self.statuses.get(name).filter(|statuses| !statuses.contains_key(&self.namespace))?;
-        let (namespace, _) = statuses.iter().find(|(_, status)| !self.has_expired(status))?;
-        let job = self.spelling(name, namespace);
+    /// Returns the jobs that are listed as `name`, if only namespaces below ours have one.
+    pub(crate) fn elsewhere<'a>(&'a self, name: &'a str) -> Vec<Spelling<'a>> {
+        let statuses = self.statuses.get(name).filter(|statuses| !statuses.contains_key(&self.namespace));
+        let listed = statuses.into_iter().flatten().filter(|(_, status)| !self.has_expired(status));
+        listed.map(|(namespace, _)| self.spelling(name, namespace)).collect()
+    }
+
+    /// Says how to reach such a job, and how to move it.
+    pub(crate) fn directions(job: Spelling<'_>) -> String {
         let moving = removal(Self::status_key(job).as_bytes()).map(|removal| format!("; to move it here: {removal}"));
-        Some(format!("the job {name} has its records in another namespace: use {job}{}", moving.unwrap_or_default()))
+        format!("use {job}{}", moving.unwrap_or_default())
     }
 
     fn status_key(job: Spelling<'_>) -> String {

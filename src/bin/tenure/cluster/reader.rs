@@ -154,6 +154,19 @@ impl Reader {
         self.jobs(name, only).await
     }
 
+    /// Returns whether this user can see a record that `slot` of `job` has run.
+    pub(crate) async fn has_run(&self, job: Spelling<'_>, slot: &str) -> Result<bool, Failure> {
+        let slot = slot.replace('%', "%25").replace('/', "%2F");
+        let key = format!("{}once/{}/{slot}", Sessions::prefix(job.namespace), job.name);
+        // etcd extends leases, so a record can outlive its time.
+        let expires = |record: &KeyValue| {
+            let value: serde_json::Value = serde_json::from_slice(record.value()).ok()?;
+            humantime::parse_rfc3339(value["expires"].as_str().or(value["kept"]["until"].as_str())?).ok()
+        };
+        let found = self.permitted([only(&key)]).await?;
+        Ok(found.iter().any(|record| expires(record).is_none_or(|expires| SystemTime::now() < expires)))
+    }
+
     /// Reads the statuses in our namespace, and in those that `prefix` begins with.
     async fn jobs(&self, prefix: &str, range: fn(&str) -> Range<Vec<u8>>) -> Result<Jobs, Failure> {
         let statuses = Spelling::all(prefix)

@@ -12,6 +12,7 @@ use super::limit::{LEAST_ANSWER_TIMEOUT, TimeLimit};
 use super::session::{in_session, no_answer};
 use super::{claim, schedule};
 use crate::args::{Common, Lock, MIN_TTL_OF_COMMAND, Once};
+use crate::cluster::jobs::Jobs;
 use crate::cluster::namespaces::Spelling;
 use crate::cluster::reader::Reader;
 use crate::connect::SessionOptions;
@@ -90,13 +91,9 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     if let Some(period) = every {
         let follow = async |session: &Session, signals: &mut Signals| {
             let schedule = job(session).claim_every(period)?;
-            let elsewhere = tokio::select! {
+            tokio::select! {
                 signal = signals.ending() => return Ok(Exit::by(signal)),
-                elsewhere = elsewhere(common, session, &name) => elsewhere,
-            };
-            // A refusal would stop a deployed schedule, which nobody watches as it starts.
-            if let Some(warning) = elsewhere {
-                output.note(format_args!("{warning}"));
+                checked = check_namespace(common, session, &name, None, output) => checked?,
             }
             schedule::follow(session, schedule, &options, common.lease_dir.as_deref(), signals, output).await
         };
@@ -110,9 +107,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
             job.forget(&slot).await?;
         }
         let claiming = async {
-            if let Some(reason) = elsewhere(common, &session, &name).await {
-                return Err(Error::InvalidOption { option: "namespace", reason });
-            }
+            check_namespace(common, &session, &name, (!again).then_some(&*slot), output).await?;
             let slot = job.claim(&slot).await?;
             Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
         };
@@ -126,13 +121,34 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     keep(common, &options, None, Wanted::new(&name, timeout), acquire, output).await
 }
 
-/// Says if `ls` lists a job of another namespace as `name`. A run here would not see that job's records.
-async fn elsewhere(common: &Common, session: &Session, name: &str) -> Option<String> {
+/// Warns if `ls` lists a job of another namespace as `name`: a run here does not see that job's records. Fails if
+/// `slot` is done there.
+async fn check_namespace(
+    common: &Common,
+    session: &Session,
+    name: &str,
+    slot: Option<&str>,
+    output: Output,
+) -> Result<()> {
     if Spelling::all(name).count() == 1 {
-        return None;
+        return Ok(());
     }
+    let reader = Reader::new(session.client().clone(), common);
     // A job does not depend on its status: without an answer, the claim waits for etcd.
-    Reader::new(session.client().clone(), common).job(name).await.ok()?.elsewhere(name)
+    let Ok(jobs) = reader.job(name).await else { return Ok(()) };
+    let others = jobs.elsewhere(name);
+    for &other in &others {
+        if let Some(slot) = slot
+            && matches!(reader.has_run(other, slot).await, Ok(true))
+        {
+            let reason = format!("this slot is done in another namespace: {}", Jobs::directions(other));
+            return Err(Error::InvalidOption { option: "namespace", reason });
+        }
+    }
+    if let Some(&other) = others.first() {
+        output.note(format_args!("the job {name} has its records in another namespace: {}", Jobs::directions(other)));
+    }
+    Ok(())
 }
 
 /// What to wait for, and for how long.
