@@ -1,7 +1,9 @@
 //! The command lists the names of the namespaces below its own. What it says of such a name is true.
 
 use std::process::Stdio;
+use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use serde_json::json;
 use tenure::etcd_client::Permission;
 use tenure::{Session, SessionBuilder};
@@ -12,6 +14,7 @@ use super::fleet::forget_all;
 use super::permissions::with_role;
 use super::shown::{is_served, rows, serve};
 use crate::common::command::{Running, program, tenure};
+use crate::common::proxy::Mode;
 use crate::common::tools::TENURE;
 use crate::common::{LONG, TestResult, World, get, on_etcd, opened, soon, until};
 
@@ -199,4 +202,19 @@ async fn jobs_of_other_namespaces_cost_no_own_job_its_series() -> TestResult {
     assert_eq!(names.map(|name| series(&format!("name=\"{name}"))), [1, 1, 1, 100]);
     assert_eq!(series(""), 104);
     Ok(())
+}
+
+/// One round trip for each holder would take longer than the limit.
+#[tokio::test]
+async fn revoke_keeps_its_limit_with_many_holders_on_a_distant_etcd() -> TestResult {
+    let world = &World::start().await?;
+    let lock = world.session().await?.rwlock("db/schema");
+    let readers = try_join_all((0..250).map(|_| lock.read())).await?;
+    let detour = world.detour()?;
+    detour.link.set(Mode::LateAnswers(Duration::from_millis(80)));
+    let revoke = ["revoke", "db/schema", "--timeout=20s", "--dial-timeout=20s", "--endpoints", &detour.endpoint];
+    let mut revoke = Running::start(tenure(world, &revoke))?;
+    soon("the request", readers[0].revocation_requested()).await;
+    drop(readers);
+    revoke.ends_with(0).await
 }

@@ -35,7 +35,7 @@ const RANGES_PER_REQUEST: usize = 128;
 const MAX_REPLY: usize = i32::MAX as usize;
 
 /// How many queues are read at once.
-pub(super) const AT_ONCE: usize = 16;
+pub(crate) const AT_ONCE: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct Reader {

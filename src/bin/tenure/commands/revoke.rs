@@ -1,7 +1,9 @@
 //! `tenure revoke`: asks holders to release, or ends a hold by force.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 use tenure::{FencingToken, Session, Waiter};
 use tokio::time::{sleep, timeout};
@@ -10,7 +12,7 @@ use super::limit::TimeLimit;
 use super::session::{in_session, interruptible, no_answer};
 use crate::args::{Common, Revoke};
 use crate::cluster::namespaces::Spelling;
-use crate::cluster::reader::Reader;
+use crate::cluster::reader::{AT_ONCE, Reader};
 use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, NOT_FREE, OTHER, UNREACHABLE, USAGE};
 use crate::output::Output;
@@ -77,6 +79,40 @@ async fn out_of_reach(reader: &Reader, lock: &str, holder: &Waiter) -> Result<Op
     Ok(holds.then(|| format!("{why}: use the same --namespace and name as the holder")))
 }
 
+/// Returns that advice for each holder that needs it, by the holder's key.
+async fn unreached(reader: &Reader, holders: &[(String, Waiter)]) -> BTreeMap<String, String> {
+    let advice = async |(lock, holder): &(String, Waiter)| {
+        let advice = out_of_reach(reader, lock, holder).await.ok()??;
+        Some((holder.key().to_owned(), advice))
+    };
+    stream::iter(holders).map(advice).buffer_unordered(AT_ONCE).flat_map(stream::iter).collect().await
+}
+
+/// Removes holders from the list as they release, until it is empty. The lock itself may never be free, since waiters
+/// follow them.
+async fn until_released(
+    session: &Session,
+    name: &str,
+    holders: &mut Vec<(String, Waiter)>,
+    limit: TimeLimit,
+) -> Result<(), Failure> {
+    while let Some((lock, _)) = holders.last().cloned() {
+        match session.mutex(&lock).queue().await.map_err(|error| Failure::of(name, &error)) {
+            Ok(queue) => {
+                let tokens: BTreeSet<_> = queue.iter().map(Waiter::token).collect();
+                holders.retain(|(held, holder)| *held != lock || tokens.contains(&holder.token()));
+            }
+            // etcd may be back within the limit.
+            Err(failure) if failure.code == UNREACHABLE && limit.length.is_some() => {}
+            Err(failure) => return Err(failure),
+        }
+        if holders.last().is_some_and(|(held, _)| *held == lock) {
+            sleep(RELEASE_POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
 async fn ask(
     common: &Common,
     session: &Session,
@@ -84,28 +120,31 @@ async fn ask(
     limit: TimeLimit,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let failed = |error| Failure::of(name, &error);
-    let reader = Reader::new(session.client().clone(), common);
-    let mut unreached = Vec::new();
     let asking = async {
-        let mut asked = Vec::new();
+        let mut holders = Vec::new();
         for lock in locks(common, session, name).await? {
             // The handle of an election also finds the holders of locks, and it knows the identities of candidates.
-            let holders = session.election(&lock).request_revocation(reason).await.map_err(failed)?;
-            for holder in holders {
-                match out_of_reach(&reader, &lock, &holder).await? {
-                    Some(advice) => unreached.push(advice),
-                    None => asked.push((lock.clone(), holder)),
-                }
-            }
+            let found = session.election(&lock).request_revocation(reason).await;
+            let found = found.map_err(|error| Failure::of(name, &error))?;
+            holders.extend(found.into_iter().map(|holder| (lock.clone(), holder)));
         }
-        Ok(asked)
+        Ok(holders)
     };
     let mut asked = timeout(limit.for_answer(), asking).await.unwrap_or_else(|_| Err(no_answer(common)))?;
-    if asked.is_empty() && unreached.is_empty() {
+    if asked.is_empty() {
         output.note(format_args!("{name}: nobody holds it"));
         return Ok(Exit::SUCCESS);
     }
+
+    // The search for other namespaces delays nothing. Without its answer, all holders count as asked.
+    let reader = Reader::new(session.client().clone(), common);
+    let mut holding = asked.clone();
+    let unreached = tokio::select! {
+        Ok(()) = until_released(session, name, &mut holding, limit) => BTreeMap::new(),
+        unreached = timeout(limit.for_answer(), unreached(&reader, &asked)) => unreached.unwrap_or_default(),
+    };
+    asked.retain(|(_, holder)| !unreached.contains_key(holder.key()));
+    holding.retain(|(_, holder)| !unreached.contains_key(holder.key()));
 
     for (lock, holder) in &asked {
         let who = holder.identity();
@@ -114,27 +153,11 @@ async fn ask(
         output.line(format_args!("asked {who} token {token}"), &object).await?;
     }
 
-    for advice in &unreached {
+    for advice in unreached.values() {
         output.note(advice);
     }
 
-    // Wait only for the holders that were asked. The lock itself may never be free, since waiters follow them.
-    let gone = async {
-        while let Some((lock, holder)) = asked.last() {
-            match session.mutex(lock).queue().await.map_err(failed) {
-                Ok(queue) if queue.iter().any(|waiter| waiter.token() == holder.token()) => {}
-                Ok(_) => {
-                    asked.pop();
-                    continue;
-                }
-                // etcd may be back within the limit.
-                Err(failure) if failure.code == UNREACHABLE && limit.length.is_some() => {}
-                Err(failure) => return Err(failure),
-            }
-            sleep(RELEASE_POLL_INTERVAL).await;
-        }
-        Ok(())
-    };
+    let gone = until_released(session, name, &mut holding, limit);
     match timeout(limit.remaining().unwrap_or(Duration::MAX), gone).await {
         Ok(gone) => gone?,
         Err(_) => return Err(Failure::new(NOT_FREE, format_args!("{name}: still held"))),
