@@ -3,6 +3,7 @@
 //! 1. Each key is on a lease of its own, which nobody renews.
 //! 2. If etcd has extended the lease of a record, its next reader or a sweep deletes it: `expiry.rs` says when.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -95,8 +96,8 @@ impl JobRecords {
         Ok(counts)
     }
 
-    /// Returns the newest slot with a record that is due from `from` to before `before`, and that record.
-    pub(super) async fn newest_between(&self, from: Date, before: Date) -> Result<Option<(Date, KeyValue)>> {
+    /// Returns the records of the slots that are due from `from` to before `before`.
+    pub(super) async fn between(&self, from: Date, before: Date) -> Result<BTreeMap<Date, KeyValue>> {
         let prefix = self.name.beside(DONE);
         // Names are in the order of their times only down to seconds: `.5Z` comes before `Z`.
         let second = |date: Date| format!("{prefix}{}", &date.to_string()[.."2026-11-27T03:00:00".len()]);
@@ -106,7 +107,7 @@ impl JobRecords {
             let due = Date::of_slot(record.key_str().ok()?.strip_prefix(&prefix)?)?;
             (from..before).contains(&due).then_some((due, record))
         });
-        Ok(dated.max_by_key(|(due, _)| *due))
+        Ok(dated.collect())
     }
 
     /// Returns the records of the tries of `slot`.

@@ -13,6 +13,7 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 
 use tokio::task::coop::consume_budget;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub use self::run::ScheduledSlot;
@@ -171,12 +172,14 @@ pub struct Schedule<'a> {
     times: Times<'a>,
     /// The last slot that was found done, or without tries left.
     settled: Option<Window>,
+    /// The status has heard of all runs by hand before this slot.
+    checked: Option<Window>,
 }
 
 impl<'a> Schedule<'a> {
     fn new(job: &Once, times: Times<'a>) -> Result<Self> {
         job.mutex.check()?;
-        Ok(Self { job: job.clone(), times, settled: None })
+        Ok(Self { job: job.clone(), times, settled: None, checked: None })
     }
 
     /// Waits until this replica is to run a slot. Returns it with the time at which it is due, or `None` after the
@@ -261,10 +264,31 @@ impl<'a> Schedule<'a> {
         });
     }
 
+    /// Returns the first slot whose time has not passed. After a gap, first tells the status which slots in it were
+    /// run by hand, so that nobody reports them as missed.
+    async fn catch_up(&mut self) -> Result<Option<Window>> {
+        let Some(window) = present(&mut self.times, self.job.clock).await? else { return Ok(None) };
+        let follows_settled = self.settled.is_some_and(|settled| settled == window || settled.next == Some(window.due));
+        if follows_settled || self.checked == Some(window) {
+            return Ok(Some(window));
+        }
+        // The job does not depend on its status.
+        let records = self.job.records()?;
+        if let Ok(slots) = timeout(LEAST_ANSWER_TIMEOUT, claim::made_up(&records, window)).await {
+            if !slots.as_ref().is_err_and(Error::is_retryable) {
+                self.checked = Some(window);
+            }
+            let done: Vec<_> =
+                slots.into_iter().flatten().filter_map(|due| self.times.past_window(due.into())).collect();
+            claim::pass(&records, done).await;
+        }
+        present(&mut self.times, self.job.clock).await
+    }
+
     /// Waits until a slot is due that is not settled. Returns `None` after the last.
     async fn wait_until_due(&mut self) -> Result<Option<Window>> {
         let mut announced = None;
-        while let Some(window) = present(&mut self.times, self.job.clock).await? {
+        while let Some(window) = self.catch_up().await? {
             let due = if self.settled == Some(window) { window.next } else { Some(window.due) };
             let Some(due) = due else { break };
             let now = (self.job.clock)();
@@ -290,7 +314,7 @@ impl<'a> Schedule<'a> {
                 guard = &mut locking => Some(guard?),
                 () = over(self.job.clock, window, REPORT_DELAY) => None,
             };
-            let Some(current) = present(&mut self.times, self.job.clock).await? else { return Ok(None) };
+            let Some(current) = self.catch_up().await? else { return Ok(None) };
             if current != window {
                 claim::leave(&self.job, window).await?;
                 claim::reach(&self.job.records()?, current).await;

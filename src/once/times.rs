@@ -1,5 +1,6 @@
 //! Which slot of a schedule is due. Only the clock decides, so all replicas name the same slots.
 
+use std::collections::VecDeque;
 use std::iter::Peekable;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,6 +17,9 @@ const MAX_PERIOD: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// How many times in a row may be out of order: an hour's seconds, which repeat at the end of summer time.
 const MAX_SKIPPED: usize = 3_600;
+
+/// How many times of a list are remembered after their windows have ended.
+const MAX_PASSED: usize = 256;
 
 /// The time in which a slot is the one that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +47,11 @@ impl Window {
 /// The times at which a job is due.
 pub(super) enum Times<'a> {
     Every(Duration),
-    At { window: Option<Window>, later: Peekable<Box<dyn Iterator<Item = SystemTime> + Send + 'a>> },
+    At {
+        passed: VecDeque<Window>,
+        window: Option<Window>,
+        later: Peekable<Box<dyn Iterator<Item = SystemTime> + Send + 'a>>,
+    },
 }
 
 impl<'a> Times<'a> {
@@ -59,16 +67,16 @@ impl<'a> Times<'a> {
         // Earlier times have no name.
         let later: Box<dyn Iterator<Item = _> + Send> = Box::new(times.map(|time| time.max(UNIX_EPOCH)));
         let mut later = later.peekable();
-        Ok(Self::At { window: window_from(later.next(), &mut later)?, later })
+        Ok(Self::At { passed: VecDeque::new(), window: window_from(later.next(), &mut later)?, later })
     }
 
     /// Returns the same times for a task of its own. Of a list, these are the present slot and the next two.
     pub(super) fn outlook(&mut self) -> Times<'static> {
         match self {
             Self::Every(period) => Times::Every(*period),
-            Self::At { window, later } => {
+            Self::At { window, later, .. } => {
                 let later: Box<dyn Iterator<Item = _> + Send> = Box::new(later.peek().copied().into_iter());
-                Times::At { window: *window, later: later.peekable() }
+                Times::At { passed: VecDeque::new(), window: *window, later: later.peekable() }
             }
         }
     }
@@ -76,10 +84,25 @@ impl<'a> Times<'a> {
     /// Moves on by one window if the present one has ended at `now`, and returns whether it did. A list can have
     /// millions of times in the past, so the caller decides when to go on.
     pub(super) fn skip_ended(&mut self, now: SystemTime) -> Result<bool> {
-        let Self::At { window, later } = self else { return Ok(false) };
+        let Self::At { passed, window, later } = self else { return Ok(false) };
         let Some(ended) = window.filter(|window| window.remaining(now).is_zero()) else { return Ok(false) };
         *window = window_from(ended.next, later)?;
+        if passed.len() == MAX_PASSED {
+            passed.pop_front();
+        }
+        passed.push_back(ended);
         Ok(true)
+    }
+
+    /// Returns the window of the past slot that was `due`, or `None` if there was no such slot. If a list is not known
+    /// so far back, the window lasts until its first known time.
+    pub(super) fn past_window(&self, due: SystemTime) -> Option<Window> {
+        let Self::At { passed, window, .. } = self else { return self.window(due).filter(|window| window.due == due) };
+        let first = passed.front().or(window.as_ref())?;
+        if due < first.due {
+            return Some(Window { due, next: Some(first.due) });
+        }
+        passed.iter().copied().find(|window| window.due == due)
     }
 
     /// Returns the first window that has not ended at `now`, once the others are skipped.

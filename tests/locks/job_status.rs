@@ -393,3 +393,34 @@ async fn a_try_that_jeopardy_has_ended_is_not_blamed_on_a_later_shutdown() -> Te
     assert_eq!(status.last_try().ok_or("no try")?.error(), Some("renewals were failing"));
     Ok(())
 }
+
+/// The schedule dies after the slot of 03:00, and is back in that of 06:00.
+#[tokio::test(start_paused = true)]
+async fn a_slot_that_was_made_up_for_by_hand_is_not_missed() -> TestResult {
+    let list = &["03:00", "04:00", "05:00", "06:00", "09:00"];
+    for (times, by_hand, missed) in [
+        (None, &["04:00", "05:00"][..], None),
+        (None, &["04:00"], Some("05:00-06:00")),
+        (None, &["05:00"], Some("04:00-05:00")),
+        (None, &["04:30"], Some("04:00-06:00")),
+        (Some(&list[..]), &["05:00", "04:00"], None),
+        (Some(&list[..]), &["04:00"], Some("05:00-06:00")),
+        (Some(&list[3..]), &["04:00", "05:00"], None),
+    ] {
+        let etcd = etcd_at("03:00");
+        run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?;
+        sleep(3 * HOUR).await;
+        let job = report(&etcd).await?;
+        for slot in by_hand {
+            job.run(format!("2021-11-27T{slot}:00Z"), || async {}).await?;
+        }
+        let mut schedule = match times {
+            Some(times) => job.claim_at(times.iter().copied().map(time))?,
+            None => job.claim_every(HOUR)?,
+        };
+        let log = logged(schedule.next()).await?;
+        assert_eq!(missed_in(&log), missed.as_slice(), "{times:?} {by_hand:?}");
+        assert_eq!(status(etcd.client().await?).await?.given_up(), missed.map(|slots| time(&slots[..5])));
+    }
+    Ok(())
+}

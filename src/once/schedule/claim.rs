@@ -1,5 +1,6 @@
 //! Finds out what became of the slot of a window, and begins its next try.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,7 @@ use crate::once::date::Date;
 use crate::once::expiry::RecordValue;
 use crate::once::records::{JobRecords, read_status};
 use crate::once::slot::{Counts, Slot, until_answered};
-use crate::once::status::JobTry;
+use crate::once::status::{JobStatus, JobTry};
 use crate::once::times::Window;
 use crate::token::FencingToken;
 
@@ -27,7 +28,7 @@ pub(super) async fn has_run(job: &Once, window: Window) -> Result<bool> {
     let from = Date::from(window.due);
     let before = window.next.map_or(from.plus(Duration::from_nanos(1)), Date::from);
     let mut success = None;
-    if let Some((due, record)) = records.newest_between(from, before).await? {
+    if let Some((due, record)) = records.between(from, before).await?.pop_last() {
         // Other records say only that the work has begun.
         success =
             RecordValue::of(&record).filter(|_| job.counts == Counts::FromSuccess).map(|value| try_of(due, &value));
@@ -47,6 +48,19 @@ pub(super) async fn has_run(job: &Once, window: Window) -> Result<bool> {
         })
         .await;
     Ok(true)
+}
+
+/// Returns the slots before `window` that have run, although the status takes them for missed. A run by hand cannot
+/// move the status on, since it does not know when the next slot is due.
+pub(super) async fn made_up(records: &JobRecords, window: Window) -> Result<BTreeSet<Date>> {
+    let status = read_status(&records.core, &records.name, records.now().into()).await?;
+    let Some(status) = status else { return Ok(BTreeSet::new()) };
+    let Some(next) = status.next().filter(|next| *next < window.due) else { return Ok(BTreeSet::new()) };
+    let missed = Date::from(next)..Date::from(window.due);
+    let mut slots: BTreeSet<_> = records.between(missed.start, missed.end).await?.into_keys().collect();
+    // The status can outlast the record.
+    slots.extend(status.done().and_then(Date::of_slot).filter(|done| missed.contains(done)));
+    Ok(slots)
 }
 
 /// Returns the try that has written a record. The record does not say when it began.
@@ -72,6 +86,21 @@ pub(super) async fn leave(job: &Once, window: Window) -> Result<()> {
 /// Tells the status that the time of all slots before `window` is over.
 pub(super) async fn reach(records: &JobRecords, window: Window) {
     records.publish(move |status, now| status.reach(window, now)).await;
+}
+
+/// Tells the status that the slots of these windows have run.
+pub(super) async fn pass(records: &JobRecords, windows: Vec<Window>) {
+    if windows.is_empty() {
+        return;
+    }
+    let change = move |status: &mut JobStatus, now| {
+        let mut lapses = Vec::new();
+        for window in &windows {
+            lapses.extend(status.pass(*window, now));
+        }
+        lapses
+    };
+    records.publish(change).await;
 }
 
 /// Begins the next try of a slot under the job's lock. Returns `None` if the slot has run, or has no tries left. Its
