@@ -654,3 +654,17 @@ async fn an_observer_ignores_a_deeper_election_that_begins_later() -> TestResult
     assert!(matches!(&next, Some(Observation::Leader(leader)) if leader.token() == term.token()), "{next:?}");
     Ok(())
 }
+
+/// Its key is then the one that was written last.
+#[tokio::test]
+async fn a_leader_that_has_proclaimed_is_still_named() -> TestResult {
+    on_both(async |world: &World| {
+        let election = world.session().await?.election("e");
+        let term = election.campaign("first").await?;
+        let _standby = world.session().await?.election("e").enqueue("standby").await?;
+        term.proclaim("moved").await?;
+        assert_eq!(election.leader().await?.ok_or("nobody leads")?.value(), b"moved");
+        Ok(())
+    })
+    .await
+}

@@ -97,3 +97,30 @@ async fn many_delayed_callers_do_not_take_a_round_trip_each() -> TestResult {
     assert!(back.elapsed() < 80 * ROUND_TRIP, "{:?}", back.elapsed());
     Ok(())
 }
+
+/// Only readers at the front enter together.
+#[tokio::test(start_paused = true)]
+async fn a_later_reader_does_not_upset_the_order_of_writers() -> TestResult {
+    const READER: u32 = 3;
+    for seed in 0..10 {
+        let etcd = FakeEtcd::new();
+        let lock = etcd.session(LONG).await?.rwlock("name");
+        let served = Mutex::new(Vec::new());
+        etcd.jitter(ROUND_TRIP / 10, seed);
+        sleep(10 * ROUND_TRIP).await;
+        etcd.kill();
+        let ask = async |caller| {
+            sleep(3 * ROUND_TRIP * (caller + 1)).await;
+            let guard = if caller == READER { lock.read().await } else { lock.write().await }?;
+            served.lock().unwrap().push(caller);
+            guard.unlock().await
+        };
+        let restart = async {
+            sleep(22 * ROUND_TRIP).await;
+            etcd.restart();
+        };
+        tokio::join!(try_join_all((0..=READER).map(ask)), restart).0?;
+        assert_eq!(served.into_inner()?, Vec::from_iter(0..=READER), "seed {seed}");
+    }
+    Ok(())
+}

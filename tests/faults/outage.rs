@@ -5,9 +5,10 @@ use std::time::Duration;
 use crate::common::proxy::{self, Mode};
 use crate::common::{LONG, TestResult, World, equals, on, on_both, on_etcd, secured, soon, until};
 use tenure::etcd_client::{Client, CompactionOptions, ConnectOptions, Txn, TxnOp};
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Guard, Loss, Result, Session};
 use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
 /// One who holds, and one who waits for it.
 struct Queue {
@@ -333,4 +334,23 @@ async fn transactions_are_applied_with_one_of_three_members_dead() -> TestResult
         Ok(())
     })
     .await
+}
+
+/// The watch of a hold's own key has begun in the past. If it began there again, etcd would cancel it on each stream.
+#[tokio::test(start_paused = true)]
+async fn an_old_hold_delays_no_hand_off_after_a_compaction_and_a_restart() -> TestResult {
+    const TTL: Duration = Duration::from_secs(10);
+    let etcd = FakeEtcd::new();
+    etcd.latency(Duration::from_millis(1));
+    let (session, other) = (etcd.session(TTL).await?, etcd.session(TTL).await?);
+    let _old = session.mutex("old").lock().await?;
+    sleep(TTL / 10).await;
+    let holder = other.mutex("name").lock().await?;
+    etcd.compact();
+    etcd.restart();
+    sleep(TTL).await;
+    let mut next = session.mutex("name").enqueue().await?;
+    sleep(TTL / 10).await;
+    holder.unlock().await?;
+    Ok(timeout(Duration::from_millis(20), next.granted()).await??.unlock().await?)
 }
