@@ -182,24 +182,34 @@ fn a_key_that_was_taken_long_ago_excuses_nobody() {
     assert_eq!(broken(&[overlap, deleted(15 * SECOND)]), NOTHING, "it may have hung");
 }
 
+fn leader_back(away: u64) -> Event {
+    by_director(18, What::LeaderBack { member: 2, kind: "StopLeaderForLong".into(), away })
+}
+
 /// A leader that was frozen revokes, on waking, what was renewed meanwhile (etcd #15247).
 #[test]
 fn two_guards_are_excused_once_etcd_has_given_the_lease_away() {
     let overlap = [held(1, &[10, 30], 90), held(2, &[20, 40], 90)].concat();
-    let woken = |kind: &str| by_director(18, What::FaultOver { kind: kind.into() });
+    let over = |kind: &str| by_director(18, What::FaultOver { kind: kind.into() });
     let deleted = |key: &str| by_director(19, What::Deleted { revision: 5, key: key.into() });
     let lease = deleted("chaos/~session/1");
-    assert_eq!(broken(&[overlap.clone(), vec![woken("StopLeaderForLong"), lease.clone()]]), NOTHING);
-    assert_eq!(broken(&[overlap.clone(), vec![woken("KillWaiter"), lease]]), [Rule::Exclusion], "no leader has woken");
+    assert_eq!(broken(&[overlap.clone(), vec![leader_back(TTL), lease.clone()]]), NOTHING);
+    for no_cause in [over("KillWaiter"), over("StopMemberForLong"), over("CutMembers"), leader_back(TTL / 2)] {
+        assert_eq!(
+            broken(&[overlap.clone(), vec![no_cause.clone(), lease.clone()]]),
+            [Rule::Exclusion],
+            "{no_cause:?}"
+        );
+    }
     let key = deleted(&key(1));
-    assert_eq!(broken(&[overlap, vec![woken("StopLeaderForLong"), key]]), [Rule::Exclusion], "the lease still stands");
+    assert_eq!(broken(&[overlap, vec![leader_back(TTL), key]]), [Rule::Exclusion], "the lease still stands");
 }
 
 /// The director's watch can be on a member that is seconds behind.
 #[test]
 fn a_holder_can_be_the_first_to_hear_that_its_lease_was_given_away() {
     let overlap = [held(1, &[10, 30], TTL), held(2, &[20, 40], TTL)].concat();
-    let woken = by_director(18, What::FaultOver { kind: "StopLeaderForLong".into() });
+    let woken = leader_back(TTL);
     let heard = at(SECOND, 1, What::Ended { hold: hold(1), why: "Deleted".into() });
     let deleted = |revision, key: &str| by_director(2 * TTL, What::Deleted { revision, key: key.into() });
     let story =
@@ -211,12 +221,13 @@ fn a_holder_can_be_the_first_to_hear_that_its_lease_was_given_away() {
 /// A session that closes revokes its lease before the deadline, too.
 #[test]
 fn a_lease_whose_holds_were_released_was_not_given_away() {
-    let woken = by_director(18, What::FaultOver { kind: "StopLeaderForLong".into() });
+    let woken = leader_back(TTL);
     let gone = by_director(19, What::Deleted { revision: 5, key: "chaos/~session/1".into() });
     for (why, count) in [("Released", 0), ("Expired", 1)] {
         let ended = at(17, 1, What::Ended { hold: hold(1), why: why.into() });
         let measures = Measures::of(&[held(1, &[10], 90), vec![ended, woken.clone(), gone.clone()]].concat(), TTL);
         assert!(measures.to_string().ends_with(&format!("before their time: {count}")), "{why}: {measures}");
+        assert_eq!(measures.to_string().matches("lease 1 is excused: member 2 led").count(), count);
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
+use futures_util::future::join_all;
 use tenure::etcd_client::{AlarmAction, AlarmType};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
@@ -13,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::check::{NAMESPACE, SHARED, long};
-use crate::history::{Event, What};
+use crate::history::{Event, Nanos, What, now};
 use crate::leaders;
 use crate::proxy::Mode;
 use crate::secured;
@@ -218,6 +219,7 @@ impl Injector {
             }
             Fault::IsolateMember => {
                 let member = rng.usize(..MEMBERS);
+                let _away = self.if_leader(fault, member).await;
                 self.cut(fault, |from, to| (from == member) != (to == member), member.to_string(), long).await
             }
             Fault::CutMembers => {
@@ -272,6 +274,12 @@ impl Injector {
         Lasting { stage: &self.stage, fault }
     }
 
+    /// Asks a member whether it leads, just before it is stopped or cut off.
+    async fn if_leader(&self, fault: Fault, member: usize) -> Option<LeaderAway<'_>> {
+        let leads = timeout(self.stage.ttl, self.stage.etcd.metric(member, "etcd_server_is_leader", "")).await;
+        matches!(leads, Ok(Ok(1.0))).then(|| LeaderAway { stage: &self.stage, fault, member, since: now() })
+    }
+
     async fn on_member(&self, fault: Fault, member: usize, length: Duration) -> Result {
         let _alone = self.members[member].lock().await;
         let etcd = &self.stage.etcd;
@@ -293,8 +301,10 @@ impl Injector {
                 links().for_each(|link| link.set(Mode::Pass));
             }
             _ => {
+                let away = self.if_leader(fault, member).await;
                 etcd.pause(member)?;
                 sleep(length).await;
+                drop(away);
                 etcd.resume(member)?;
             }
         }
@@ -312,8 +322,10 @@ impl Injector {
         let (etcd, kills) = (&self.stage.etcd, rng.bool());
         let _lasting =
             self.begin(Fault::LoseQuorum, format!("all but {spared}, {}", if kills { "killed" } else { "stopped" }));
+        let away = join_all(lost().filter(|_| !kills).map(|member| self.if_leader(Fault::LoseQuorum, member))).await;
         lost().try_for_each(|member| if kills { etcd.kill(member) } else { etcd.pause(member) })?;
         sleep(length).await;
+        drop(away);
         for member in lost() {
             if kills {
                 etcd.restart(member).await?;
@@ -496,5 +508,23 @@ struct Lasting<'a> {
 impl Drop for Lasting<'_> {
     fn drop(&mut self) {
         self.stage.note(What::FaultOver { kind: format!("{:?}", self.fault) });
+    }
+}
+
+/// Dropping it says that the member is back.
+struct LeaderAway<'a> {
+    stage: &'a Stage,
+    fault: Fault,
+    member: usize,
+    since: Nanos,
+}
+
+impl Drop for LeaderAway<'_> {
+    fn drop(&mut self) {
+        self.stage.note(What::LeaderBack {
+            member: self.member,
+            kind: format!("{:?}", self.fault),
+            away: now() - self.since,
+        });
     }
 }

@@ -171,6 +171,12 @@ pub(crate) enum What {
     FaultOver {
         kind: String,
     },
+    /// A member is back that led etcd when this kind of fault stopped it or cut it off, `away` ago.
+    LeaderBack {
+        member: usize,
+        kind: String,
+        away: Nanos,
+    },
     /// No fault is left, and every member answers.
     Healed,
     /// The store has taken a write of the director's, whom no link parts from it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::given_away::Excuse;
 use super::long::Grants;
 use super::successes::{self, Tally};
 use super::{Facts, duty, holds};
@@ -12,8 +13,8 @@ use crate::history::{Event, Nanos};
 pub(crate) struct Measures {
     /// How much later than its deadline any work ended whose process was not stopped.
     latest: Nanos,
-    /// How many leases etcd gave away before their time.
-    given_away: usize,
+    /// The leases that etcd gave away before their time.
+    given_away: BTreeMap<i64, Excuse>,
     /// The longest time for which nobody led, while etcd took writes.
     vacancy: Nanos,
     /// How often each kind of request succeeded.
@@ -25,9 +26,15 @@ pub(crate) struct Measures {
 impl Measures {
     pub(crate) fn of(events: &[Event], ttl: Nanos) -> Self {
         let facts = Facts::gather(events, ttl);
-        let (latest, given_away) = (holds::latest(&facts), facts.given_away.len());
+        let latest = holds::latest(&facts);
         let vacancy = duty::longest_vacancy(&facts);
-        Self { latest, given_away, vacancy, successes: successes::tallies(&facts), long: Grants::of(&facts) }
+        Self {
+            latest,
+            vacancy,
+            successes: successes::tallies(&facts),
+            long: Grants::of(&facts),
+            given_away: facts.given_away,
+        }
     }
 }
 
@@ -40,6 +47,9 @@ impl fmt::Display for Measures {
         }
         writeln!(f, "latest end of work after its deadline: {:.1} ms", self.latest as f64 / 1e6)?;
         writeln!(f, "longest time without a leader while etcd took writes: {} ms", self.vacancy / 1_000_000)?;
-        write!(f, "leases that etcd gave away before their time: {}", self.given_away)
+        for (lease, excuse) in &self.given_away {
+            writeln!(f, "the end of lease {lease:x} is excused: {}", excuse.cause)?;
+        }
+        write!(f, "leases that etcd gave away before their time: {}", self.given_away.len())
     }
 }

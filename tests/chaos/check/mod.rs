@@ -19,7 +19,7 @@ pub(crate) mod steady;
 pub(crate) mod successes;
 mod transfers;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 
 use crate::history::{DIRECTOR, Event, Hold, How, Nanos, Process, SECOND, Share, What, lease_of};
@@ -122,7 +122,7 @@ pub(crate) struct Facts {
     pub(crate) killed: HashMap<Process, Nanos>,
     deleting: HashMap<String, Vec<Nanos>>,
     revoking: HashMap<i64, Nanos>,
-    given_away: HashMap<i64, Nanos>,
+    given_away: BTreeMap<i64, given_away::Excuse>,
     pub(crate) healed: Option<Nanos>,
     /// Granted once more than once.
     pub(crate) doubles: Vec<Hold>,
@@ -165,7 +165,7 @@ impl Facts {
             killed: HashMap::new(),
             deleting: HashMap::new(),
             revoking: HashMap::new(),
-            given_away: HashMap::new(),
+            given_away: BTreeMap::new(),
             healed: None,
             doubles: Vec::new(),
             events: Vec::new(),
@@ -218,11 +218,13 @@ impl Facts {
     /// When an operator took the key away, or etcd did so before its time. From then on until it hears of it, its
     /// holder cannot know.
     pub(crate) fn taken(&self, life: &Life) -> Option<Nanos> {
-        let of_lease = |leases: &HashMap<i64, Nanos>| lease_of(&life.key).and_then(|lease| leases.get(&lease).copied());
+        let lease = lease_of(&life.key);
+        let revoked = lease.and_then(|lease| self.revoking.get(&lease).copied());
+        let given_away = lease.and_then(|lease| Some(self.given_away.get(&lease)?.since));
         let mut deleted = self.deleting.get(&life.key).into_iter().flatten().copied();
         // A session uses a key again.
         let deleted = deleted.find(|deleting| deleting.saturating_add(LATE) >= life.granted);
-        [deleted, of_lease(&self.revoking), of_lease(&self.given_away)].into_iter().flatten().min()
+        [deleted, revoked, given_away].into_iter().flatten().min()
     }
 
     /// The key that goes with the lease of another, and with nothing else.
