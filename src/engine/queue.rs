@@ -96,9 +96,6 @@ struct Place {
     step: Step,
     /// For a try: how many more times it may enter under a condition.
     tries: Option<u8>,
-    /// For a try: places of the session that have ended, and whose keys are in its way. Its step waits until they are
-    /// gone.
-    follows: Vec<PlaceId>,
     /// The request for its step is on its way.
     has_request: bool,
     failures: u32,
@@ -220,6 +217,8 @@ struct Exits {
     voiding: VecDeque<Key>,
     /// Places whose keys were deleted without that rewrite. They wait until the next one may be sent.
     awaiting_rewrite: BTreeSet<PlaceId>,
+    /// For each try that has met some: the places whose keys are in its way. Its step waits until these are deleted.
+    followed_by: BTreeMap<PlaceId, Vec<PlaceId>>,
     /// Requests on their way that only delete. A tick forgets them, so that those that hang keep nobody waiting.
     chunks: Vec<RequestId>,
     /// The size of the last chunk that etcd has refused.

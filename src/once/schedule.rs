@@ -98,7 +98,7 @@ impl Once {
     /// # let report = async |_| anyhow::Ok(stop.cancel());
     /// use std::time::{Duration, UNIX_EPOCH};
     ///
-    /// // Each day at 03:00 UTC. Crates for cron expressions have such iterators, with time zones.
+    /// // Each day at 03:00 UTC. For a local time, see the guide's page on jobs: summer time has traps.
     /// let times = (0..).map(|day| UNIX_EPOCH + Duration::from_secs((24 * day + 3) * 3600));
     /// session.once("report").at(times, shutdown, async |due| report(due).await).await?;
     /// # Ok(())

@@ -47,7 +47,6 @@ impl Queue {
             stage: Stage::Enters,
             step,
             tries,
-            follows: Vec::new(),
             has_request: false,
             failures: 0,
             has_checked_kind: false,
@@ -75,7 +74,8 @@ impl Queue {
                 self.order.parked.insert(id);
                 continue;
             }
-            let has_to_follow = place.follows.iter().any(|leaving| self.awaits_deletion(*leaving));
+            let follows = self.exits.followed_by.get(&id);
+            let has_to_follow = follows.into_iter().flatten().any(|leaving| self.awaits_deletion(*leaving));
             let may_go = !has_to_follow && self.acquire_retry(context, id);
             if !may_go {
                 held_back.push(id);
@@ -210,7 +210,7 @@ impl Queue {
             for leaving in &follows {
                 self.ensure_deletion(*leaving);
             }
-            self.place(id).follows = follows;
+            self.exits.followed_by.insert(id, follows);
         }
         let step = match &mut self.place(id).tries {
             _ if listing.cut.is_some() => Step::Peek(NO_LIST_LIMIT),

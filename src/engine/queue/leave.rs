@@ -162,6 +162,7 @@ impl Queue {
         let Place { key, number, may_vanish, may_reappear, .. } =
             *self.places.remove(&id).expect("a place is forgotten once");
         self.owners.remove(&key);
+        self.exits.followed_by.remove(&id);
         if may_vanish || may_reappear {
             context.numbers.retire(number);
         } else {

@@ -110,7 +110,7 @@ impl Claim {
             self.place = None;
             match end {
                 End::NotFree | End::Declined => return Ok(false),
-                End::Refused => return Err(place.status().error.take().map_or(Error::Unknown, |error| *error)),
+                End::Refused => return Err(place.status().take_error().unwrap_or(Error::Unknown)),
                 End::KeyGone | End::LeaseLost | End::Released => self.lost = created.map(|_| place.lease.id),
             }
         }
@@ -134,7 +134,7 @@ impl Claim {
                     return Err(Error::from_message(Code::Unavailable, "the session could not get a lease in time"));
                 }
                 (Err(_), Some(place)) if next == until => {
-                    return Err(place.status().error.take().map_or(Error::Unknown, |error| *error));
+                    return Err(place.status().take_error().unwrap_or(Error::Unknown));
                 }
                 (Err(_), Some(place)) if self.session.core().budget.caller.can_hedge() => {
                     let core = self.session.core();
@@ -149,18 +149,18 @@ impl Claim {
     pub(crate) async fn wait(&mut self, goal: Progress) {
         let is_over = |status: &Status| status.progress >= goal || status.ended.is_some();
         while let Some(place) = &self.place {
-            let has_news = |status: &Status| is_over(status) || status.ahead.is_some() || status.stray.is_some();
+            let has_news = |status: &Status| is_over(status) || status.ahead.is_some() || status.has_stray();
             place.wait(has_news).await;
             let mut status = place.status();
             let is_over = is_over(&status);
             let ahead = take(&mut status.ahead);
-            let stray = take(&mut status.stray);
+            let stray = status.take_stray();
             drop(status);
             if let Some(ahead) = ahead {
                 self.waiting.behind(ahead);
             }
             if let Some(stray) = stray {
-                self.warn_of(*stray);
+                self.warn_of(stray);
             }
             if is_over {
                 return;

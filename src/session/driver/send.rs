@@ -150,7 +150,7 @@ impl Core {
 /// Tells the lease since when the key of a place cannot be deleted.
 fn note_failing_release(place: &PlaceView, answer: &str) {
     if !place.status().has_left() {
-        let since = **place.status().failing.get_or_insert_with(|| Instant::now().into());
+        let since = *place.status().setbacks_mut().failing.get_or_insert_with(Instant::now);
         place.lease.release_failed(place.lock_request.name.as_str(), since, answer);
     }
 }
@@ -164,13 +164,13 @@ fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: E
         let value = place.lock_request.value.len();
         let is_name_too_long = error.is_too_large() && is_long(prefix) && prefix.len() > value;
         let error = if is_name_too_long { too_long(request.name.as_str()) } else { error.with_size(value) };
-        status.error = Some(Box::new(error));
+        status.setbacks_mut().error = Some(error);
     }
     let key_stays = matches!((&request.op, failure), (Op::Leave { voids: false, .. }, Failure::Never | Failure::Full));
     if !key_stays {
         return;
     }
-    let refused_since = **status.refused.get_or_insert_with(|| Instant::now().into());
+    let refused_since = *status.setbacks_mut().refused.get_or_insert_with(Instant::now);
     drop(status);
     if refused_since.elapsed() > place.lease.ttl {
         let name = request.name.as_str();

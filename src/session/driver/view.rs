@@ -50,19 +50,27 @@ pub(crate) struct Status {
     pub(crate) ended: Option<(End, Moment)>,
     pub(crate) deletion: Option<Deletion>,
     pub(crate) is_forgotten: bool,
-    /// Why its last request has failed, or why it is refused.
-    pub(crate) error: Option<Box<Error>>,
-    /// Since when etcd refuses to delete its key.
-    pub(crate) refused: Option<Box<Instant>>,
-    /// Since when the deletion of its key fails for a reason that may pass.
-    pub(crate) failing: Option<Box<Instant>>,
+    /// Boxed, because few of thousands of waiters have any.
+    pub(crate) setbacks: Option<Box<Setbacks>>,
     pub(crate) ahead: Option<u32>,
-    pub(crate) stray: Option<Box<(Key, Revision)>>,
     pub(crate) cause: Option<Cause>,
     /// For direct hand-over: the secret of its key.
     pub(crate) sealed: Option<Box<SealedKey>>,
     pub(crate) has_sent_receipt: bool,
     pub(crate) resignation: Resignation,
+}
+
+/// What has gone wrong for a place.
+#[derive(Default)]
+pub(crate) struct Setbacks {
+    /// Why its last request has failed, or why it is refused.
+    pub(crate) error: Option<Error>,
+    /// Since when etcd refuses to delete its key.
+    pub(crate) refused: Option<Instant>,
+    /// Since when the deletion of its key fails for a reason that may pass.
+    pub(crate) failing: Option<Instant>,
+    /// A key before it that may have no lease, with its create revision.
+    pub(crate) stray: Option<(Key, Revision)>,
 }
 
 /// Whether a leader deletes its key with a transaction of its own.
@@ -80,19 +88,19 @@ impl Status {
         match event {
             PlaceEvent::Entered { created, ahead } => {
                 self.created = Some(created);
-                self.error = None;
+                self.take_error();
                 self.ahead = ahead.and_then(|ahead| ahead.try_into().ok());
             }
             PlaceEvent::Queued => self.progress = self.progress.max(Progress::Queued),
             PlaceEvent::Behind => self.progress = self.progress.max(Progress::Behind),
-            PlaceEvent::Stray(key, created) => self.stray = Some(Box::new((key, created))),
+            PlaceEvent::Stray(key, created) => self.setbacks_mut().stray = Some((key, created)),
             PlaceEvent::Granted(cause) => {
                 self.progress = Progress::Granted;
                 self.cause = self.cause.or(cause);
             }
             // A guard that exists goes on. A new one has to wait.
             PlaceEvent::Doubted => self.progress = Progress::Queued,
-            PlaceEvent::Error(error) => self.error = Some(Box::new(error)),
+            PlaceEvent::Error(error) => self.setbacks_mut().error = Some(error),
             PlaceEvent::HandedOver => {
                 let sealed = self.sealed.take();
                 if let Some(sealed) = sealed
@@ -119,10 +127,28 @@ impl Status {
             }
             PlaceEvent::Left(deletion) => {
                 self.deletion = self.deletion.or(Some(deletion));
-                self.refused = None;
+                if let Some(setbacks) = &mut self.setbacks {
+                    setbacks.refused = None;
+                }
             }
             PlaceEvent::Forgotten => self.is_forgotten = true,
         }
+    }
+
+    pub(crate) fn setbacks_mut(&mut self) -> &mut Setbacks {
+        self.setbacks.get_or_insert_default()
+    }
+
+    pub(crate) fn take_error(&mut self) -> Option<Error> {
+        self.setbacks.as_mut()?.error.take()
+    }
+
+    pub(crate) fn has_stray(&self) -> bool {
+        self.setbacks.as_ref().is_some_and(|setbacks| setbacks.stray.is_some())
+    }
+
+    pub(crate) fn take_stray(&mut self) -> Option<(Key, Revision)> {
+        self.setbacks.as_mut()?.stray.take()
     }
 
     /// Returns whether etcd has confirmed that the owner has deleted the key: by a release, or by a resignation.
