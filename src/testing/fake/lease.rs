@@ -133,6 +133,7 @@ impl Leases {
     }
 
     /// The leases that have expired and are not revoked yet, each with the time of its expiry.
+    #[cfg(feature = "_simulation")]
     pub(super) fn expired(&self, now: Time) -> Vec<(i64, Time)> {
         self.living().map(|(id, lease)| (id, lease.expires)).filter(|(_, expires)| *expires <= now).collect()
     }
