@@ -218,3 +218,24 @@ async fn revoke_keeps_its_limit_with_many_holders_on_a_distant_etcd() -> TestRes
     drop(readers);
     revoke.ends_with(0).await
 }
+
+#[tokio::test]
+async fn once_waits_for_the_outcome_of_a_slot_that_runs_in_another_namespace() -> TestResult {
+    let world = &World::start().await?;
+    let job = open(world, "prod/").await?.once("report");
+    for (id, expected) in [("succeeds", 2), ("fails", 0)] {
+        let slot = job.claim(id).await?.ok_or("it has run")?;
+        until("the status has the try", async || {
+            json_of(world, &["--json", "ls"]).await.unwrap().to_string().contains(id)
+        })
+        .await;
+        let mut once = Running::start(tenure(world, &["once", "prod/report", id, "--", "true"]))?;
+        until("it waits", async || world.keys("prod/report/").await.len() == 2).await;
+        match id {
+            "succeeds" => slot.done().await?,
+            _ => slot.fail("").await,
+        }
+        once.ends_with(expected).await?;
+    }
+    Ok(())
+}

@@ -77,6 +77,12 @@ impl Jobs {
         listed.map(|(namespace, _)| self.spelling(name, namespace)).collect()
     }
 
+    /// Returns whether a job that is listed as `name` has begun `slot`, and has not told the end.
+    pub(crate) fn may_be_running(&self, name: &str, slot: &str) -> bool {
+        let mut tries = self.statuses.get(name).into_iter().flatten().filter_map(|(_, status)| status.last_try());
+        tries.any(|last| last.slot() == slot && last.ended().is_none())
+    }
+
     /// Says how to reach such a job, and how to move it.
     pub(crate) fn directions(job: Spelling<'_>) -> String {
         let moving = removal(Self::status_key(job).as_bytes()).map(|removal| format!("; to move it here: {removal}"));

@@ -137,6 +137,11 @@ async fn check_namespace(
     // A job does not depend on its status: without an answer, the claim waits for etcd.
     let Ok(jobs) = reader.job(name).await else { return Ok(()) };
     let others = jobs.elsewhere(name);
+    let Some(&first) = others.first() else { return Ok(()) };
+    if slot.is_some_and(|slot| jobs.may_be_running(name, slot)) {
+        // The namespaces share the lock. When it is free, the record shows how that run has ended.
+        let _ = session.mutex(name).lock().await?.unlock().await;
+    }
     for &other in &others {
         if let Some(slot) = slot
             && matches!(reader.has_run(other, slot).await, Ok(true))
@@ -145,9 +150,7 @@ async fn check_namespace(
             return Err(Error::InvalidOption { option: "namespace", reason });
         }
     }
-    if let Some(&other) = others.first() {
-        output.note(format_args!("the job {name} has its records in another namespace: {}", Jobs::directions(other)));
-    }
+    output.note(format_args!("the job {name} has its records in another namespace: {}", Jobs::directions(first)));
     Ok(())
 }
 
