@@ -77,14 +77,18 @@ impl Drop for KillHelper {
 }
 
 async fn until_ready(stderr: ChildStderr) -> io::Result<()> {
+    let mut stderr = BufReader::new(stderr);
     let mut written = Vec::new();
-    let read = timeout(READY_TIMEOUT, BufReader::new(stderr).read_until(READY, &mut written)).await;
-    match read {
-        Ok(Ok(_)) if written.ends_with(&[READY]) => Ok(()),
-        Ok(Ok(_)) => Err(io::Error::other("the kill helper has ended before it was ready")),
-        Ok(Err(error)) => Err(error),
-        Err(_) => Err(io::Error::other(format!("the kill helper is not ready after {READY_TIMEOUT:?}"))),
+    // Second by second, so that the time does not count for which this process is stopped.
+    for _ in 0..READY_TIMEOUT.as_secs() {
+        match timeout(Duration::from_secs(1), stderr.read_until(READY, &mut written)).await {
+            Ok(Ok(_)) if written.ends_with(&[READY]) => return Ok(()),
+            Ok(Ok(_)) => return Err(io::Error::other("the kill helper has ended before it was ready")),
+            Ok(Err(error)) => return Err(error),
+            Err(_) => {}
+        }
     }
+    Err(io::Error::other(format!("the kill helper is not ready after {READY_TIMEOUT:?}")))
 }
 
 /// Runs the helper, if this process was started as one.
