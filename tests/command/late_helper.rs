@@ -6,8 +6,10 @@ use std::fs;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
+use crate::cli::json_of;
 use crate::common::command::{Running, tenure};
 use crate::common::{TestResult, World, exists, on_etcd, until};
+use crate::fleet::forget_all;
 
 /// A library that stops the helper before its `main`. glibc gives a constructor the arguments.
 const STOP_HELPER: &str = r#"
@@ -19,12 +21,13 @@ const STOP_HELPER: &str = r#"
 "#;
 
 /// Returns a `tenure` that holds, and its stopped helper.
-async fn with_stopped_helper(world: &World) -> TestResult<(Running, Pid)> {
+async fn with_stopped_helper(world: &World, hold: &[&str]) -> TestResult<(Running, Pid)> {
     let dir = world.etcd.dir();
     fs::write(dir.join("stop.c"), STOP_HELPER)?;
     let built = Command::new("cc").args(["-shared", "-fPIC", "-o", "stop.so", "stop.c"]).current_dir(dir).status();
     assert!(built.await?.success());
-    let mut lock = tenure(world, &["lock", "name", "--dial-timeout=60s", "--", "sh", "-c", "touch ran"]);
+    let mut lock = tenure(world, hold);
+    lock.args(["--dial-timeout=60s", "--", "touch", "ran"]);
     lock.env("LD_PRELOAD", dir.join("stop.so")).current_dir(dir);
     let running = Running::start(lock)?;
     let stopped_child = format!(") T {} ", running.child.id().ok_or("it runs")?);
@@ -51,7 +54,7 @@ async fn next_renewal(world: &World) {
 #[tokio::test]
 async fn the_command_waits_for_its_helper_while_the_lease_is_renewed() -> TestResult {
     on_etcd(async |world: &World| {
-        let (mut running, helper) = with_stopped_helper(world).await?;
+        let (mut running, helper) = with_stopped_helper(world, &["lock", "name"]).await?;
         next_renewal(world).await;
         assert!(!has_run(world));
         kill_process(helper, Signal::CONT)?;
@@ -65,7 +68,7 @@ async fn the_command_waits_for_its_helper_while_the_lease_is_renewed() -> TestRe
 #[tokio::test]
 async fn the_command_does_not_start_if_the_hold_was_lost_meanwhile() -> TestResult {
     on_etcd(async |world: &World| {
-        let (mut running, helper) = with_stopped_helper(world).await?;
+        let (mut running, helper) = with_stopped_helper(world, &["lock", "name"]).await?;
         world.client().lease_revoke(world.leases().await[0]).await?;
         until("the session has its next lease", async || !world.leases().await.is_empty()).await;
         kill_process(helper, Signal::CONT)?;
@@ -79,16 +82,17 @@ async fn the_command_does_not_start_if_the_hold_was_lost_meanwhile() -> TestResu
 #[tokio::test]
 async fn a_signal_or_the_end_of_the_helper_ends_the_wait() -> TestResult {
     on_etcd(async |world: &World| {
-        let (mut running, helper) = with_stopped_helper(world).await?;
+        let (mut running, helper) = with_stopped_helper(world, &["lock", "name"]).await?;
         running.signal("-TERM").await?;
         running.ends_with(143).await?;
         assert!(!exists(&helper.as_raw_nonzero().to_string()));
 
-        let (mut running, helper) = with_stopped_helper(world).await?;
+        let (mut running, helper) = with_stopped_helper(world, &["once", "job", "monday"]).await?;
         kill_process(helper, Signal::KILL)?;
         running.ends_with(1).await?;
         assert!(!has_run(world));
-        Ok(())
+        assert_eq!(json_of(world, &["--json", "ls"]).await?[0]["job"]["state"], "failed");
+        forget_all(world).await
     })
     .await
 }
@@ -97,7 +101,7 @@ async fn a_signal_or_the_end_of_the_helper_ends_the_wait() -> TestResult {
 #[ignore = "waits for 10 s"]
 async fn the_wait_for_the_helper_has_a_bound() -> TestResult {
     on_etcd(async |world: &World| {
-        let (mut running, helper) = with_stopped_helper(world).await?;
+        let (mut running, helper) = with_stopped_helper(world, &["lock", "name"]).await?;
         running.ends_with(1).await?;
         assert!(!has_run(world) && !exists(&helper.as_raw_nonzero().to_string()));
         Ok(())

@@ -35,13 +35,13 @@ pub(crate) async fn command(
     let prepared = tokio::select! {
         // What arrives before the command begins is not for the command.
         biased;
-        signal = signals.ending() => return Ok(Exit::by(signal)),
+        signal = signals.ending() => return not_started(hold, Ok(Exit::by(signal))).await,
         prepared = prepare(session, &hold, lease_dir) => prepared,
     };
     let prepared = match prepared {
         Ok(prepared) => prepared,
         // A signal for the whole group ends a helper that is not ready, and that may be noticed first.
-        Err(failure) => return signals.told_to_end().map(Exit::by).ok_or(failure),
+        Err(failure) => return not_started(hold, signals.told_to_end().map(Exit::by).ok_or(failure)).await,
     };
     output.hold_aside(HoldEvent::Held, &hold);
     let hold = Arc::new(hold);
@@ -78,6 +78,18 @@ pub(crate) async fn command(
         Hold::Ranked(term, _) if !ended.was_told_to_end => release(Hold::Leadership(term), exit, signals, output).await,
         hold => release(hold, exit, signals, output).await,
     }
+}
+
+/// Tells the status of a job why its command has not started, and passes that `outcome` on.
+async fn not_started(hold: Hold, outcome: Result<Exit, Failure>) -> Result<Exit, Failure> {
+    if let Hold::Slot(slot) = hold {
+        let why = match &outcome {
+            Ok(exit) => format!("told to end before the command started: exit code {}", exit.code()),
+            Err(failure) => failure.message.clone(),
+        };
+        slot.fail(why).await;
+    }
+    outcome
 }
 
 /// Releases the hold after a command that has ended as `exit` says. Returns how this process ends.
