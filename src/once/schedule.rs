@@ -172,8 +172,8 @@ pub struct Schedule<'a> {
     times: Times<'a>,
     /// The last slot that was found done, or without tries left.
     settled: Option<Window>,
-    /// The status has heard of all runs by hand before this slot.
-    checked: Option<Window>,
+    /// No slot before this time has to be checked for a run by hand.
+    checked: Option<SystemTime>,
 }
 
 impl<'a> Schedule<'a> {
@@ -240,6 +240,7 @@ impl<'a> Schedule<'a> {
             };
             match claimed {
                 Ok(Some(slot)) => {
+                    self.checked = window.next;
                     self.report_missed_during(&slot, window);
                     return Ok(Some((window.due, slot)));
                 }
@@ -268,15 +269,14 @@ impl<'a> Schedule<'a> {
     /// run by hand, so that nobody reports them as missed.
     async fn catch_up(&mut self) -> Result<Option<Window>> {
         let Some(window) = present(&mut self.times, self.job.clock).await? else { return Ok(None) };
-        let follows_settled = self.settled.is_some_and(|settled| settled == window || settled.next == Some(window.due));
-        if follows_settled || self.checked == Some(window) {
+        if self.checked.max(self.settled.and_then(|settled| settled.next)) >= Some(window.due) {
             return Ok(Some(window));
         }
-        // The job does not depend on its status.
+        // The job does not depend on its status, so the two reads have a limit.
         let records = self.job.records()?;
-        if let Ok(slots) = timeout(LEAST_ANSWER_TIMEOUT, claim::made_up(&records, window)).await {
+        if let Ok(slots) = timeout(2 * LEAST_ANSWER_TIMEOUT, claim::made_up(&records, window)).await {
             if !slots.as_ref().is_err_and(Error::is_retryable) {
-                self.checked = Some(window);
+                self.checked = Some(window.due);
             }
             let done: Vec<_> =
                 slots.into_iter().flatten().filter_map(|due| self.times.past_window(due.into())).collect();
