@@ -98,6 +98,11 @@ pub(crate) async fn on_etcd(test: impl AsyncFnOnce(&World) -> TestResult) -> Tes
 pub(crate) async fn on_both(test: impl AsyncFn(&World) -> TestResult + Sync) -> TestResult {
     on_etcd(&test).await?;
     println!("passed on etcd; now on FakeEtcd");
+    on_fake(test)
+}
+
+/// The same only in memory, where the load of the machine cannot use up a time limit.
+pub(crate) fn on_fake(test: impl AsyncFn(&World) -> TestResult + Sync) -> TestResult {
     on_paused_clock(&|etcd| {
         Box::pin(async {
             let world = World::new(tasks(), Backend::Fake(etcd)).await?;

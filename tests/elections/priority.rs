@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::etcdctl::Etcdctl;
-use crate::common::log::Log;
-use crate::common::{TestResult, World, equals, on_both, on_etcd, until};
+use crate::common::log::{Log, listen_beside_other_tests};
+use crate::common::{TestResult, World, equals, on_both, on_etcd, on_fake, until};
 use futures_util::FutureExt as _;
 use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
@@ -165,48 +165,60 @@ async fn each_loss_of_the_preferred_leader_costs_two_changes_and_it_returns_late
 }
 
 /// No probation and no minimum term is over in this test.
-#[tokio::test]
-async fn a_leader_that_gives_up_in_order_passes_the_canary_over() -> TestResult {
-    on_both(async |world: &World| {
-        let mut fleet = Fleet::default();
-        let shutdown = CancellationToken::new();
-        let ranked = async |priority| world.session().await.map(|session| session.election("e").priority(priority));
-        let ranks = async || world.keys("~session/rank/e/").await.len();
-        let best = ranked(10).await?;
-        fleet.start_until("first", &ranked(10).await?, shutdown.clone()).await;
-        fleet.start("canary", &ranked(0).await?).await;
-        fleet.start("good", &ranked(5).await?).await;
-        fleet.start("best", &best).await;
-        equals("ranks", 3, ranks).await;
-        shutdown.cancel();
-        equals("terms", vec!["first", "best"], async || fleet.terms()).await;
+#[test]
+fn a_leader_that_gives_up_in_order_passes_the_canary_over() -> TestResult {
+    on_fake(pass_the_canary_over)
+}
 
-        fleet.start("last", &ranked(7).await?).await;
-        equals("ranks", 3, ranks).await;
-        assert!(best.step_down().await?);
-        equals("terms", vec!["first", "best", "last"], async || fleet.terms()).await;
-        Ok(())
-    })
-    .await
+async fn pass_the_canary_over(world: &World) -> TestResult {
+    let mut fleet = Fleet::default();
+    let shutdown = CancellationToken::new();
+    let ranked = async |priority| world.session().await.map(|session| session.election("e").priority(priority));
+    let ranks = async || world.keys("~session/rank/e/").await.len();
+    let best = ranked(10).await?;
+    fleet.start_until("first", &ranked(10).await?, shutdown.clone()).await;
+    fleet.start("canary", &ranked(0).await?).await;
+    fleet.start("good", &ranked(5).await?).await;
+    fleet.start("best", &best).await;
+    equals("ranks", 3, ranks).await;
+    shutdown.cancel();
+    equals("terms", vec!["first", "best"], async || fleet.terms()).await;
+
+    fleet.start("last", &ranked(7).await?).await;
+    equals("ranks", 3, ranks).await;
+    assert!(best.step_down().await?);
+    equals("terms", vec!["first", "best", "last"], async || fleet.terms()).await;
+    Ok(())
 }
 
 /// Such a replica campaigns in the same way, and states its priority in one key.
+#[test]
+fn a_leader_resigns_for_a_preferred_replica_of_an_earlier_release() -> TestResult {
+    on_fake(resign_for_an_earlier_release)
+}
+
+async fn resign_for_an_earlier_release(world: &World) -> TestResult {
+    let mut fleet = Fleet::default();
+    let first = world.session().await?.election("e").priority(10);
+    let earlier = world.session().await?;
+    fleet.start("first", &first).await;
+    fleet.start("canary", &world.session().await?.election("e")).await;
+    fleet.start("earlier", &earlier.election("e")).await;
+    let key = format!("~session/priority/e/{:x}-99", earlier.lease_id());
+    world.client().put(key, r#"{"priority":10}"#, Some(PutOptions::new().with_lease(earlier.lease_id()))).await?;
+    assert!(first.step_down().await?);
+    equals("terms", vec!["first", "earlier"], async || fleet.terms()).await;
+    Ok(earlier.close().await?)
+}
+
+/// A leader has 2 s to choose its successor. On an overloaded machine, it rightly resigns without, and logs that.
 #[tokio::test]
-async fn a_leader_resigns_for_a_preferred_replica_of_an_earlier_release() -> TestResult {
-    on_etcd(async |world: &World| {
-        let mut fleet = Fleet::default();
-        let first = world.session().await?.election("e").priority(10);
-        let earlier = world.session().await?;
-        fleet.start("first", &first).await;
-        fleet.start("canary", &world.session().await?.election("e")).await;
-        fleet.start("earlier", &earlier.election("e")).await;
-        let key = format!("~session/priority/e/{:x}-99", earlier.lease_id());
-        world.client().put(key, r#"{"priority":10}"#, Some(PutOptions::new().with_lease(earlier.lease_id()))).await?;
-        assert!(first.step_down().await?);
-        equals("terms", vec!["first", "earlier"], async || fleet.terms()).await;
-        Ok(earlier.close().await?)
-    })
-    .await
+#[ignore = "measures time"]
+async fn a_leader_chooses_its_successor_in_time_on_a_real_etcd() -> TestResult {
+    listen_beside_other_tests();
+    let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_test_writer().finish());
+    on_etcd(pass_the_canary_over).await?;
+    on_etcd(resign_for_an_earlier_release).await
 }
 
 #[tokio::test(start_paused = true)]
