@@ -16,6 +16,7 @@ use axum::response::{Html, IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use bytes::Bytes;
 use etcd_client::proto::{PbMemberListResponse, PbRangeRequest, PbTxnOpRequest, PbTxnRequest};
+use etcd_client::{Txn, TxnOp};
 use futures_util::{FutureExt as _, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
@@ -121,8 +122,12 @@ impl Sickness {
     }
 }
 
-/// Decides for the path of each request whether the proxy answers it.
-type Plan = Box<dyn FnMut(&str) -> Option<(Says, Fate)> + Send>;
+/// Decides for each request whether the proxy answers it.
+type Plan = Box<dyn FnMut(&Request) -> Option<(Says, Fate)> + Send>;
+
+/// Marks the empty transaction with which a connection checks a member that seems slow, as on a busy machine.
+#[derive(Clone)]
+struct HealthCheck;
 
 pub(crate) struct Mesh {
     pub(crate) endpoint: String,
@@ -164,8 +169,8 @@ impl Mesh {
         Ok(Self { endpoint, sidecar, _serving: AbortOnDropHandle::new(serving) })
     }
 
-    pub(crate) fn follow(&self, plan: impl FnMut(&str) -> Option<(Says, Fate)> + Send + 'static) {
-        *self.sidecar.plan.lock().expect("no plan panics") = Box::new(plan);
+    pub(crate) fn follow(&self, mut plan: impl FnMut(&str) -> Option<(Says, Fate)> + Send + 'static) {
+        *self.sidecar.plan.lock().expect("no plan panics") = Box::new(move |request| plan(request.uri().path()));
     }
 
     /// Lets some kinds of request fail from now on, also on the streams that are open.
@@ -194,7 +199,10 @@ impl Mesh {
 
     pub(crate) fn answer_next_txn(&self, says: Says, fate: Fate) {
         let mut once = Some((says, fate));
-        self.follow(move |path| once.take_if(|_| path == TXN));
+        let is_meant =
+            |request: &Request| request.uri().path() == TXN && request.extensions().get::<HealthCheck>().is_none();
+        *self.sidecar.plan.lock().expect("no plan panics") =
+            Box::new(move |request| once.take_if(|_| is_meant(request)));
     }
 }
 
@@ -210,7 +218,7 @@ async fn listen(listener: TcpListener, router: axum::Router) -> io::Result<()> {
 
 async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Response {
     let (request, kind) = inspect(&sidecar, request).await;
-    let planned = (sidecar.plan.lock().expect("no plan panics"))(request.uri().path());
+    let planned = (sidecar.plan.lock().expect("no plan panics"))(&request);
     let member = sidecar.member.clone();
     let Some((says, fate)) = planned else {
         return match kind {
@@ -247,12 +255,15 @@ async fn inspect(sidecar: &Sidecar, request: Request) -> (Request, Option<Reques
     if kind != Requests::Reads {
         return (request, Some(kind));
     }
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let message = body.get(PREFIX..).unwrap_or_default();
     let mut writes = false;
     if head.uri.path() == TXN {
         let txn = PbTxnRequest::decode(message).unwrap_or_default();
+        if txn == Txn::new().and_then([TxnOp::txn(Txn::new())]).into() {
+            head.extensions.insert(HealthCheck);
+        }
         writes = txn
             .success
             .iter()

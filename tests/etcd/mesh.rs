@@ -109,8 +109,8 @@ async fn give_up<T>(mesh: &Mesh, says: Says, call: impl Future<Output = T>) {
 
 /// Waits until a key below `prefix` was created and deleted.
 async fn comes_and_goes(world: &World, prefix: &str, before: i64) {
-    let has_gone = async || world.revision().await >= before + 2 && world.keys(prefix).await.is_empty();
-    equals("the key has gone", true, has_gone).await;
+    equals("two writes", true, async || world.revision().await >= before + 2).await;
+    equals("keys", Vec::<String>::new(), async || world.keys(prefix).await).await;
 }
 
 #[tokio::test]
