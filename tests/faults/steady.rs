@@ -37,7 +37,7 @@ impl Call {
                 let write = Txn::new().and_then([TxnOp::put("balance", "", None)]);
                 matches!(mutex.try_with_for(CALL_LIMIT, async |guard| guard.txn(write).await).await, Ok(Some(Ok(_))))
             }
-            Self::Register => matches!(timeout(CALL_LIMIT, session.register(name, "")).await, Ok(Ok(_))),
+            Self::Register => matches!(timeout(CALL_LIMIT / 2, session.register(name, "")).await, Ok(Ok(_))),
         }
     }
 
