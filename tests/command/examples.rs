@@ -19,8 +19,9 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// They go on until they are stopped, or need an etcd: each has a test of its own.
-const APART: [&str; 5] = ["leader", "nightly", "ready", "service", "within"];
+/// They go on until they are stopped, or need an etcd: each has a test of its own. `failover` measures time, so
+/// CI runs it alone, by `scripts/demo`.
+const APART: [&str; 6] = ["failover", "leader", "nightly", "ready", "service", "within"];
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
