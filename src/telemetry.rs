@@ -8,7 +8,7 @@
 )]
 
 use std::collections::BTreeSet;
-use std::mem::{ManuallyDrop, replace};
+use std::mem::ManuallyDrop;
 use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
@@ -61,14 +61,24 @@ pub(crate) struct Holding {
     since: Instant,
 }
 
-/// Dropping a span tells the subscriber.
+/// Dropping a span tells the subscriber. It is boxed, so that waiters keep no room for spans that nobody records.
 #[derive(Clone, Debug)]
-struct OpenSpan(Span);
+struct OpenSpan(Option<Box<Span>>);
+
+impl OpenSpan {
+    fn new(span: Span) -> Self {
+        Self((!span.is_none()).then(|| Box::new(span)))
+    }
+
+    fn get(&self) -> &Span {
+        static NONE: Span = Span::none();
+        self.0.as_deref().unwrap_or(&NONE)
+    }
+}
 
 impl Drop for OpenSpan {
     fn drop(&mut self) {
-        let span = replace(&mut self.0, Span::none());
-        if !span.is_none() {
+        if let Some(span) = self.0.take() {
             outside_panic(|| drop(span));
         }
     }
@@ -130,18 +140,18 @@ impl Waiting {
             record!(metrics::gauge!("tenure_leading", "name" => name.to_owned()).increment(0));
         }
         let span = tracing::info_span!("wait", kind = kind.label(), name, identity, key = Empty, token = Empty);
-        Self { kind, span: OpenSpan(span), since: Instant::now() }
+        Self { kind, span: OpenSpan::new(span), since: Instant::now() }
     }
 
     /// Records the key of the place.
     pub(crate) fn under(&self, key: &[u8]) {
-        self.span.0.record("key", &*String::from_utf8_lossy(key));
+        self.span.get().record("key", &*String::from_utf8_lossy(key));
     }
 
     /// Reports that the place was lost and queues again.
     pub(crate) fn again(&self, name: &str, lost: i64, lease: i64) {
         let message = "a place in the queue was lost, and is taken again at the back";
-        tracing::warn!(parent: &self.span.0, name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{message}");
+        tracing::warn!(parent: self.span.get(), name, lost, lease, lost_hex = %hex(lost), lease_hex = %hex(lease), "{message}");
         record!(metrics::counter!("tenure_reentries_total", "kind" => self.kind.label()).increment(1));
     }
 
@@ -149,7 +159,7 @@ impl Waiting {
     pub(crate) fn for_ever(&self, name: &str, key: &[u8]) {
         let key = String::from_utf8_lossy(key);
         let key = key.escape_debug();
-        tracing::warn!(parent: &self.span.0, name, "waits for {key}, which has no lease and will not expire");
+        tracing::warn!(parent: self.span.get(), name, "waits for {key}, which has no lease and will not expire");
     }
 
     /// Records how many keys were ahead when the place entered the queue.
@@ -163,13 +173,14 @@ impl Waiting {
     }
 
     pub(crate) fn granted(&self, name: &str, identity: &str, key: &str, token: FencingToken) -> Holding {
-        let Self { kind, span: OpenSpan(ref span), since } = *self;
+        let Self { kind, since, .. } = *self;
+        let span = self.span.get();
         span.record("token", token.0);
         record!(metrics::histogram!("tenure_wait_seconds", "kind" => kind.label()).record(since.elapsed()));
         let kind_label = kind.label();
         let held = tracing::info_span!("hold", kind = kind_label, name, identity, key, token = token.0);
         held.follows_from(span);
-        Holding { span: Mutex::new(Some(OpenSpan(held))), kind, since: Instant::now() }
+        Holding { span: Mutex::new(Some(OpenSpan::new(held))), kind, since: Instant::now() }
     }
 }
 
