@@ -61,7 +61,7 @@ pub(crate) struct Holding {
     since: Instant,
 }
 
-/// Dropping a span tells the subscriber. It is boxed, so that waiters keep no room for spans that nobody records.
+/// Dropping a span tells the subscriber. It is boxed, so that a waiter keeps no room for [`Span::none`].
 #[derive(Clone, Debug)]
 struct OpenSpan(Option<Box<Span>>);
 
