@@ -145,7 +145,7 @@ mod tests {
         );
     }
 
-    /// Renewals come at half of the time: they must not look like trouble, and there must be time to end.
+    /// Renewals come six times in a TTL: they must not look like trouble, and there must be time to end.
     #[test]
     fn the_shortest_ttl_leaves_time_before_and_between() {
         let ask = ask(MIN_TTL_OF_COMMAND);
