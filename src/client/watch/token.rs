@@ -1,6 +1,6 @@
 //! Tells an expired token from a missing permission, when etcd refuses a watch.
 //!
-//! A watch stream keeps the token with which it was opened. etcd before 3.5.6 and 3.4.20 reports an expired token as a
+//! A watch stream keeps the token with which it was opened. etcd before 3.5.6 and 3.4.22 reports an expired token as a
 //! missing permission. So a refusal is final only on a stream that was opened right after a login.
 //!
 //! After a change of the password, an open watch goes on until it breaks. An observer needs a new token only for a new
