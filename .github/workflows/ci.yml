@@ -16,7 +16,7 @@ jobs:
   ci:
     # Its etcd is a 3.4.
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$LINTS" --profile minimal --component clippy,rustfmt
