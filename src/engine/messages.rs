@@ -135,8 +135,8 @@ pub(crate) enum PlaceEvent {
     Doubted,
     /// Why it is about to be refused.
     Error(Error),
-    /// Its holder has released it, and no write of that holder is on its way. So the session may send a receipt to
-    /// other sessions now, before etcd has deleted the key.
+    /// Its holder has released it, and neither a write of that holder nor a request that creates its key is on its
+    /// way. So the session may send a receipt to other sessions now, before etcd has deleted the key.
     HandedOver,
     Ended(End),
     /// etcd has answered the deletion of its key.

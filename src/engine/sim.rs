@@ -14,6 +14,8 @@
 //! 5. Every place and every lease ends for a reason.
 //! 6. Frugality: no session reads again and again without having heard something else since. No place lists all keys
 //!    while the keys of its part leave no room.
+//! 7. Secrecy: no key is created with a seal whose secret was sent. Whoever has seen the secret could repeat it for the
+//!    new key.
 //!
 //! # What is imitated
 //!

@@ -58,3 +58,40 @@ fn a_try_does_not_wait_for_the_end_of_a_pause() {
         assert!(world.holds(0));
     }
 }
+
+fn with_direct() -> World {
+    World::new(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX], 1) })
+}
+
+/// The key can come back behind the next holder, and a receipt for it would let a waiter pass that holder. Promise 7
+/// checks the seal.
+#[test]
+fn a_key_that_comes_back_in_a_pause_has_kept_its_secret() {
+    let mut world = with_direct();
+    for keys_again in [0, 1] {
+        hold_unsure(&mut world, 0);
+        play(&mut world, &[Release(0, AtOnce), Advance(0), Advance(0), Straggle(0)]);
+        assert_eq!(keys(&world), keys_again);
+    }
+}
+
+/// A full etcd refuses the rewrite.
+#[test]
+fn a_key_that_comes_back_after_a_lack_of_space_has_kept_its_secret() {
+    let mut world = with_direct();
+    hold_unsure(&mut world, 0);
+    play(&mut world, &[Fill, Release(0, AtOnce), Advance(0), Advance(0)]);
+    assert_eq!(keys(&world), 0);
+    play(&mut world, &[MakeSpace, Straggle(0)]);
+    assert_eq!(keys(&world), 1);
+}
+
+/// A rewind takes the rewrite back, and the slower of two hedged requests arrives after it.
+#[test]
+fn a_key_that_comes_back_after_a_rewind_has_kept_its_secret() {
+    let mut world = with_direct();
+    play(&mut world, &[Save, Acquire(0, Wait), Hurry(0), Advance(1), Advance(1)]);
+    assert!(world.holds(0));
+    play(&mut world, &[Release(0, AtOnce), Advance(1), Advance(1), Restore, Advance(0)]);
+    assert_eq!(keys(&world), 1);
+}

@@ -7,6 +7,8 @@
 //!    a pause follows each rewrite. Keys that leave meanwhile are deleted at once, and again together at its end.
 //! 4. A key is used again only if no request for it can be on its way. A rewrite is not enough for that, because a
 //!    rewind can bring the old one back.
+//! 5. A place whose key may come back gives no receipt. That key would have the same seal, but stand behind the next
+//!    holder. Whoever has seen the secret could repeat it, and let a waiter pass that holder.
 
 use std::mem::take;
 
@@ -43,7 +45,7 @@ impl Queue {
         if place.stage == Stage::Holds && hand_off == HandOff::AtOnce && place.rule.hands_over() {
             self.line.hand_off(&place.key);
             self.facts.cause = Some(Cause::Memory);
-            if place.rule.gives_receipts() {
+            if place.rule.gives_receipts() && !place.may_reappear {
                 context.tell(id, PlaceEvent::HandedOver);
             }
         }

@@ -167,6 +167,15 @@ impl World {
         }
     }
 
+    /// Promise 7, for the same changes.
+    pub(super) fn check_seals(&self, from: usize) {
+        let written = self.etcd.store.log[from..].iter().filter_map(|change| change.after.as_ref());
+        for seal in written.filter_map(|record| Value::parse(&record.value)?.into_seal()) {
+            let was_sent = self.receipts.iter().any(|(sent, _)| *sent == *seal);
+            assert!(!was_sent, "a key is created with a seal whose secret was sent");
+        }
+    }
+
     /// Promise 3.
     pub(super) fn check_quiet(&self) {
         // A session that may not watch its keys cannot know.

@@ -149,6 +149,7 @@ impl World {
             session.stream.note(&self.etcd.store.log[before..]);
         }
         self.check_writes(before);
+        self.check_seals(before);
         outcome
     }
 
