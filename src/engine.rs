@@ -136,7 +136,7 @@ impl Engine {
 
     pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
         if request.config.lease == self.context.config.lease {
-            self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request.id, reply));
+            self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request, reply));
         }
     }
 

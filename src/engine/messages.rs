@@ -50,7 +50,8 @@ pub(crate) struct Limits {
     /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
     pub(crate) in_flight_permits: usize,
     /// For how many ticks after a rewrite of the session key no other is sent. A key that a late request has created
-    /// again can block its queue for so long. That has to stay below 2 s, also if ticks are a little late.
+    /// again can block its queue for so long, unless a reply shows it. That is usually less than 2 s, but a runtime
+    /// that blocks delays the ticks.
     pub(crate) rewrite_pause: u32,
 }
 

@@ -303,8 +303,15 @@ impl Queue {
         matches!(self.stage_of(key), Some(Stage::Waits(_) | Stage::Holds))
     }
 
-    pub(super) fn replied(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
-        let Some(Sent { attempts, .. }) = self.requests.get_mut(&id) else { return };
+    pub(super) fn replied(&mut self, context: &mut Context, request: &Request, reply: Reply) {
+        let id = request.id;
+        let Some(Sent { attempts, .. }) = self.requests.get_mut(&id) else {
+            // The request has ended, but this late copy of it may have created its key again.
+            if matches!(reply, Reply::Entered { .. }) {
+                self.ensure_deletion(request.place);
+            }
+            return;
+        };
         *attempts -= 1;
         if *attempts == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
             self.conclude(context, id, reply);
@@ -339,7 +346,7 @@ impl Queue {
         self.age_read();
     }
 
-    /// Ends a request. Later replies to its hedges count for nothing.
+    /// Ends a request. Later replies to its hedges can only cause another deletion.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
         let Sent { request, has_permit, .. } = self.requests.remove(&id).expect("the request is on its way");
         self.overdue.remove(&id);

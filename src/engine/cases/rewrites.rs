@@ -44,6 +44,30 @@ fn a_pause_also_ends_in_an_idle_session() {
     world.report(0, |engine| assert!(engine.context.may_rewrite()));
 }
 
+#[test]
+fn a_key_that_came_back_is_deleted_when_a_list_shows_it() {
+    let mut world = in_a_pause();
+    hold_unsure(&mut world, 1);
+    play(&mut world, &[Release(1, AtOnce), Advance(0), Advance(0), Straggle(0)]);
+    assert_eq!(keys(&world), 1);
+    play(&mut world, &[Acquire(0, Wait)]);
+    world.calm_down();
+    assert!(world.holds(0));
+}
+
+/// Nobody in its session lists the queue, but other sessions may wait.
+#[test]
+fn a_key_that_came_back_is_deleted_when_a_late_reply_shows_it() {
+    let mut world = in_a_pause();
+    play(&mut world, &[Acquire(1, Wait), Hurry(1), Advance(1), Advance(1)]);
+    play(&mut world, &[Release(1, AtOnce), Advance(1), Advance(1), Advance(0)]);
+    assert_eq!(keys(&world), 1);
+    play(&mut world, &[Advance(0)]);
+    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]));
+    world.calm_down();
+    assert_eq!(keys(&world), 0);
+}
+
 /// It meets the key before its deletion, or after the late request has created it again.
 #[test]
 fn a_try_does_not_wait_for_the_end_of_a_pause() {

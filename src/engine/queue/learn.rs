@@ -95,7 +95,8 @@ impl Queue {
         if self.line.created(key).is_some_and(|known| known < listed.created) {
             self.gone(context, key, Absence { until: listed.created - 1, at: listed.created });
         }
-        if let Some(&id) = self.owners.get(key) {
+        let owner = self.owners.get(key).copied();
+        if let Some(id) = owner {
             let Place { taken_at, stage, .. } = *self.places[&id];
             let doubted = self.line.created(key).filter(|_| self.line.seen(key) == UNSEEN_REVISION);
             // An earlier key of this name has outlived its deletion. In an older reply, it is a key like any other.
@@ -110,7 +111,12 @@ impl Queue {
         }
         let lease = listed.lease;
         match self.line.saw(listed, at) {
-            Ok(()) => true,
+            Ok(()) => {
+                if let Some(id) = owner {
+                    self.ensure_deletion(id);
+                }
+                true
+            }
             Err(gone_at) => {
                 self.made_room(context, lease, gone_at);
                 false

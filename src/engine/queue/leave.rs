@@ -74,7 +74,8 @@ impl Queue {
         self.places.contains_key(&id) && !self.exits.awaiting_rewrite.contains(&id)
     }
 
-    /// A list has shown the key of a place that has ended. A late request may have created it again.
+    /// A reply has shown the key of a place. If that key was deleted without a rewrite, a late request may have created
+    /// it again. It is then deleted once more, so that nobody waits for the end of the pause.
     pub(super) fn ensure_deletion(&mut self, id: PlaceId) {
         let was_deleted = self.exits.awaiting_rewrite.remove(&id);
         if was_deleted {
