@@ -218,7 +218,7 @@ struct Exits {
     /// Places whose keys were deleted without that rewrite. They wait until the next one may be sent.
     awaiting_rewrite: BTreeSet<PlaceId>,
     /// For each try that has met some: the places whose keys are in its way. Its step waits until these are deleted.
-    followed_by: BTreeMap<PlaceId, Vec<PlaceId>>,
+    follows: BTreeMap<PlaceId, Vec<PlaceId>>,
     /// Requests on their way that only delete. A tick forgets them, so that those that hang keep nobody waiting.
     chunks: Vec<RequestId>,
     /// The size of the last chunk that etcd has refused.

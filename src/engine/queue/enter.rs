@@ -74,7 +74,7 @@ impl Queue {
                 self.order.parked.insert(id);
                 continue;
             }
-            let follows = self.exits.followed_by.get(&id);
+            let follows = self.exits.follows.get(&id);
             let has_to_follow = follows.into_iter().flatten().any(|leaving| self.awaits_deletion(*leaving));
             let may_go = !has_to_follow && self.acquire_retry(context, id);
             if !may_go {
@@ -210,7 +210,7 @@ impl Queue {
             for leaving in &follows {
                 self.ensure_deletion(*leaving);
             }
-            self.exits.followed_by.insert(id, follows);
+            self.exits.follows.insert(id, follows);
         }
         let step = match &mut self.place(id).tries {
             _ if listing.cut.is_some() => Step::Peek(NO_LIST_LIMIT),

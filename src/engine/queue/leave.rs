@@ -165,7 +165,7 @@ impl Queue {
         let Place { key, number, may_vanish, may_reappear, .. } =
             *self.places.remove(&id).expect("a place is forgotten once");
         self.owners.remove(&key);
-        self.exits.followed_by.remove(&id);
+        self.exits.follows.remove(&id);
         if may_vanish || may_reappear {
             context.numbers.retire(number);
         } else {
