@@ -2,12 +2,14 @@
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 use std::fs;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
 use crate::cli::json_of;
 use crate::common::command::{Running, tenure};
+use crate::common::proxy::Mode;
 use crate::common::{TestResult, World, exists, on_etcd, until};
 use crate::fleet::forget_all;
 
@@ -20,16 +22,36 @@ const STOP_HELPER: &str = r#"
     }
 "#;
 
-/// Returns a `tenure` that holds, and its stopped helper.
-async fn with_stopped_helper(world: &World, hold: &[&str]) -> TestResult<(Running, Pid)> {
+/// A library that sends one SIGTERM to the helper, and one to `tenure` just after it has noticed the helper's end.
+const SIGNAL_BOTH: &str = r#"
+    #include <signal.h>
+    #include <string.h>
+    #include <sys/syscall.h>
+    #include <unistd.h>
+    __attribute__((constructor)) void end(int count, char **args) {
+        if (count > 1 && !strcmp(args[1], "__guard-group")) raise(SIGTERM);
+    }
+    int kill(pid_t process, int signal) {
+        if (signal == SIGKILL) raise(SIGTERM);
+        return syscall(SYS_kill, process, signal);
+    }
+"#;
+
+/// Starts a `tenure` that loads the library with this `source`.
+async fn with_library(world: &World, source: &str, hold: &[&str]) -> TestResult<Running> {
     let dir = world.etcd.dir();
-    fs::write(dir.join("stop.c"), STOP_HELPER)?;
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o", "stop.so", "stop.c"]).current_dir(dir).status();
+    fs::write(dir.join("hook.c"), source)?;
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-o", "hook.so", "hook.c"]).current_dir(dir).status();
     assert!(built.await?.success());
     let mut lock = tenure(world, hold);
     lock.args(["--dial-timeout=60s", "--", "touch", "ran"]);
-    lock.env("LD_PRELOAD", dir.join("stop.so")).current_dir(dir);
-    let running = Running::start(lock)?;
+    lock.env("LD_PRELOAD", dir.join("hook.so")).current_dir(dir);
+    Running::start(lock)
+}
+
+/// Returns a `tenure` that holds, and its stopped helper.
+async fn with_stopped_helper(world: &World, hold: &[&str]) -> TestResult<(Running, Pid)> {
+    let running = with_library(world, STOP_HELPER, hold).await?;
     let stopped_child = format!(") T {} ", running.child.id().ok_or("it runs")?);
     let find = || {
         let processes = fs::read_dir("/proc").ok()?.flatten();
@@ -92,6 +114,24 @@ async fn a_signal_or_the_end_of_the_helper_ends_the_wait() -> TestResult {
         running.ends_with(1).await?;
         assert!(!has_run(world));
         assert_eq!(json_of(world, &["--json", "ls"]).await?[0]["job"]["state"], "failed");
+        forget_all(world).await
+    })
+    .await
+}
+
+/// Only a second signal may end the close. The slow answers give the first one the time to be taken for that.
+#[tokio::test]
+async fn one_signal_for_the_group_lets_the_session_close() -> TestResult {
+    on_etcd(async |world: &World| {
+        let detour = world.detour()?;
+        detour.link.set(Mode::LateAnswers(Duration::from_millis(50)));
+        for hold in [&["lock", "name"][..], &["elect", "name", "value"], &["once", "--every=1h", "job"]] {
+            let hold = [hold, &["--ttl=10m", "--endpoints", &detour.endpoint]].concat();
+            with_library(world, SIGNAL_BOTH, &hold).await?.ends_with(143).await?;
+            let keys = world.keys("").await;
+            let is_record = |key: &String| key.starts_with("~session/job/") || key.starts_with("~session/try/");
+            assert!(!has_run(world) && keys.iter().all(is_record), "{hold:?}: {keys:?}");
+        }
         forget_all(world).await
     })
     .await

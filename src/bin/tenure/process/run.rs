@@ -41,7 +41,10 @@ pub(crate) async fn command(
     let prepared = match prepared {
         Ok(prepared) => prepared,
         // A signal for the whole group ends a helper that is not ready, and that may be noticed first.
-        Err(failure) => return not_started(hold, signals.told_to_end().map(Exit::by).ok_or(failure)).await,
+        Err(failure) => {
+            let signal = signals.read_told_to_end().await;
+            return not_started(hold, signal.map(Exit::by).ok_or(failure)).await;
+        }
     };
     output.hold_aside(HoldEvent::Held, &hold);
     let hold = Arc::new(hold);

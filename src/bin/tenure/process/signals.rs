@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
+use tokio::time::timeout;
 
 use super::terminal;
 
@@ -43,7 +44,7 @@ pub(crate) struct Signals {
     pub(crate) command_ended: Option<Instant>,
 }
 
-/// How much later than the end of the command a signal may be noticed that was sent before it.
+/// How much later than the end of the command or its helper a signal may be noticed that was sent before it.
 const SIGNAL_DELAY_LIMIT: Duration = Duration::from_millis(500);
 
 impl Signals {
@@ -69,6 +70,14 @@ impl Signals {
         let last = self.ending.load(Ordering::SeqCst);
         let hang_up = self.hung_up.load(Ordering::SeqCst).then_some(Signal::HUP);
         ENDING.into_iter().find(|signal| signal.as_raw() as usize == last).or(hang_up)
+    }
+
+    /// Does the same for a signal that nobody has read yet, and reads it. Otherwise [`ending`](Self::ending) would
+    /// return it later, as if it were a second one.
+    pub(crate) async fn read_told_to_end(&mut self) -> Option<Signal> {
+        let signal = self.told_to_end()?;
+        let _ = timeout(SIGNAL_DELAY_LIMIT, self.ending()).await;
+        Some(signal)
     }
 
     /// Notes a SIGHUP that only the command has got, unless it is ignored.
