@@ -73,6 +73,20 @@ async fn show_says_how_to_end_an_overdue_status_although_another_has_the_same_na
 }
 
 #[tokio::test]
+async fn only_an_own_schedule_hides_a_dead_one_of_another_namespace() -> TestResult {
+    let world = &World::start().await?;
+    let state = async || json_of(world, &["--json", "ls"]).await.unwrap()[0]["job"]["state"].clone();
+    put_overdue(world, "prod/~session/job/report").await?;
+    for (command, exit) in [("false", 1), ("true", 0)] {
+        assert_eq!(code(world, &["once", "prod/report", "monday", "--", command]).await?.0, Some(exit));
+        assert_eq!(state().await, "overdue", "after `{command}` by hand");
+    }
+    let _schedule = Running::start(tenure(world, &["once", "--every=1h", "prod/report", "--", "true"]))?;
+    until("the job has moved", async || state().await == "done").await;
+    Ok(())
+}
+
+#[tokio::test]
 async fn show_names_a_candidate_as_ls_does() -> TestResult {
     on_etcd(async |world: &World| {
         let session = open(world, "prod/").await?;

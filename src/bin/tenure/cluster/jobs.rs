@@ -130,7 +130,8 @@ impl Jobs {
     /// Returns the job `name`, whose lock has this `queue` at `revision` or later.
     ///
     /// If several namespaces have the job, ours is shown if its try is the newest. Otherwise one with a finding counts
-    /// first, and then the one with the newest try.
+    /// first, and then the one with the newest try. Ours hides an overdue one only if it has a schedule itself: a run
+    /// by hand does not replace a schedule that has died.
     pub(crate) fn get(&self, name: &str, queue: &[Box<Place>], revision: i64) -> Option<JobReport> {
         let statuses = self.statuses.get(name)?.iter().filter(|(_, status)| !self.has_expired(status));
         let report = |(namespace, status): (&String, _)| {
@@ -138,8 +139,10 @@ impl Jobs {
         };
         let tried = statuses.clone().filter(|(_, status)| status.last_try().is_some());
         let newest = tried.max_by_key(|(_, status)| status.last_try().map(JobTry::token));
-        if let Some(own) = newest.filter(|(namespace, _)| **namespace == self.namespace) {
-            return Some(report(own));
+        if let Some(own) = newest.filter(|(namespace, _)| **namespace == self.namespace).map(report) {
+            let has_schedule = own.next.is_some();
+            let overdue = statuses.map(report).find(|job| job.state == JobState::Overdue);
+            return Some(if has_schedule { own } else { overdue.unwrap_or(own) });
         }
         statuses.map(report).max_by_key(|job| (job.finding().is_some(), job.last_try.as_ref().map(|last| last.token)))
     }
