@@ -1,4 +1,4 @@
-//! Reads the queues once, then watches them. Reads again when the watch ends.
+//! Reads the queues once, then watches them. Reads again when the watch ends, or has fallen far behind.
 
 use std::time::Duration;
 
@@ -18,6 +18,14 @@ use crate::printable::masked;
 /// If the watch is silent for so long, it may wait for revisions that etcd has had before its history was rewound: a
 /// proxy keeps a watch open over that.
 const SILENT_WATCH_THRESHOLD: Duration = Duration::from_secs(5);
+
+/// etcd sends a watch that is behind so many revisions at a time. For each batch it scans all the rest of its history,
+/// and applies no write meanwhile.
+const FULL_BATCH: usize = 1_000;
+
+/// If a full batch shows that a watch has fallen behind by more revisions, a new read replaces it. That happens after
+/// this process was stopped.
+const MAX_ADDED_LAG: i64 = 10_000;
 
 /// The pauses before the next try.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -82,6 +90,7 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
     }
 
     let mut known = revision;
+    let mut first_lag = None;
     loop {
         let (response, of_sessions) = tokio::select! {
             response = queues.message() => (response, None),
@@ -93,6 +102,11 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
         };
         if let Ok(Some(response)) = &response {
             known = known.max(response.header().map_or(0, |header| header.revision()));
+            // What was written during the read does not count: the next read would leave the watch as far behind.
+            let first_lag = *first_lag.get_or_insert(known - revision);
+            if end_of_full_batch(response).is_some_and(|end| known - end > first_lag + MAX_ADDED_LAG) {
+                return "changes were missed".to_owned();
+            }
         }
 
         // Go on without the keys of sessions if etcd refuses them. Any other failure ends both watches.
@@ -112,6 +126,12 @@ async fn watch(reader: &Reader, prefix: &str, revision: i64, news: &Sender<News>
             Err(why) => return why,
         }
     }
+}
+
+/// Returns the last revision of a response after which etcd may have more to replay.
+fn end_of_full_batch(response: &WatchResponse) -> Option<i64> {
+    let last = response.events().last()?.kv()?;
+    (response.events().len() >= FULL_BATCH).then(|| last.mod_revision())
 }
 
 /// Returns why the watch has to begin again, unless etcd shows that it has reached the revision `known`.
@@ -146,3 +166,6 @@ fn events(reader: &Reader, response: Result<Option<WatchResponse>, Error>, read:
         Err(error) => Err(reader.failure(error).message),
     }
 }
+
+#[cfg(test)]
+mod tests;
