@@ -150,10 +150,13 @@ impl Add<Duration> for Moment {
     }
 }
 
-/// The time until which a lease cannot have expired.
+/// The time until which a session trusts its lease, shortly before etcd would expire it.
 ///
 /// It is the time at which the session **sent** the last acknowledged renewal, plus the TTL, minus 2 % of the TTL. The
 /// 2 % are for two clocks that are each 1 % off. The clock also runs while the machine sleeps.
+///
+/// If etcd's leader freezes or its disk stalls, a lock can have a second holder before the deadline: see
+/// [What no lease can promise](crate::guide::leases#what-no-lease-can-promise).
 ///
 /// A later deadline is greater than an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

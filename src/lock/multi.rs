@@ -336,7 +336,7 @@ impl MultiGuard {
         self.guards.iter().all(Guard::is_valid)
     }
 
-    /// Returns the time until which none of the locks can expire. Once one is lost, it is in the past.
+    /// Returns the earliest [deadline](Guard::deadline) of the locks. Once one is lost, it is in the past.
     #[must_use]
     pub fn deadline(&self) -> Deadline {
         self.guards.iter().map(Guard::deadline).fold(self.guards[0].deadline(), Ord::min)

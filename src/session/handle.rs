@@ -109,7 +109,7 @@ impl Session {
         self.core().health.subscribe()
     }
 
-    /// Returns the time until which the lease cannot expire. While there is no lease, it is in the past.
+    /// Returns the [`Deadline`] of the session's lease. While there is no lease, it is in the past.
     #[must_use]
     pub fn deadline(&self) -> Deadline {
         match &*self.core().phase.borrow() {
