@@ -33,7 +33,7 @@ async fn main() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
     let balancer = Session::connect(&etcd.endpoints).await?;
 
-    // The stream has the whole list, now and after every change.
+    // The stream has the whole list, now and after changes.
     let mut seen = balancer.group("examples/search").observe().await?;
     let balancing = tokio::spawn(async move {
         while let Some(members) = seen.next().await {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::clock::Moment;
 
-/// Returns the time until which the server cannot have expired the lease, if the last acknowledged renewal was sent at
-/// `sent`. The margin of 2 % is for two clocks that are each 1 % off.
+/// Returns the time until which a sound server cannot have expired the lease, if the last acknowledged renewal was sent
+/// at `sent`. The margin of 2 % is for two clocks that are each 1 % off.
 pub(crate) fn deadline(sent: Moment, ttl: Duration) -> Moment {
     sent + (ttl - ttl / 50)
 }

@@ -1,4 +1,4 @@
-//! Ends the command before somebody else can get its lock.
+//! Ends the command before the deadline of its lock.
 //!
 //! 1. It is a thread of its own, so a blocked runtime, etcd or terminal cannot stop it.
 //! 2. It uses only the guard's deadline. The deadline moves with every renewal, is in the past when the hold is lost,
