@@ -252,7 +252,7 @@ impl Election {
         Ok(self.queue.oldest().await?.as_ref().map(Leader::of))
     }
 
-    /// Returns a stream of the leader: first the present one, then every change, also when nobody leads.
+    /// Returns a stream of the leader: first the present one, then its changes, also when nobody leads.
     ///
     /// The stream never goes back to an earlier leader, and survives lost connections. It checks a silent watch with a
     /// read after each TTL. After a break, it resumes at its last change, or at the last read that agreed with the

@@ -161,7 +161,7 @@ impl Group {
         }
     }
 
-    /// Returns a stream of all members: the present list, and a new list after every change, in the order in which they
+    /// Returns a stream of all members: the present list, and a new list after changes, in the order in which they
     /// joined.
     ///
     /// The stream never goes back to an earlier state. If you are slower than the changes, you get only the newest

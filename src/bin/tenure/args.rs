@@ -136,9 +136,9 @@ pub(crate) enum Action {
     /// CMD runs under the lock JOB, as with `lock`.
     #[command(after_help = ONCE_EXAMPLES, after_long_help = ONCE_EXAMPLES)]
     Once(Once),
-    /// Print the leader of an election, now and after every change
+    /// Print the leader of an election and its changes
     ///
-    /// Also prints when nobody leads. Ends with Ctrl-C.
+    /// Also prints when nobody leads. Skips some changes after a long gap. Ends with Ctrl-C.
     Observe {
         /// The name of the election.
         name: String,
@@ -152,7 +152,7 @@ pub(crate) enum Action {
     Members {
         /// The name of the group.
         name: String,
-        /// Print the list again after every change, until Ctrl-C.
+        /// Print the list again after changes, until Ctrl-C.
         #[arg(long)]
         watch: bool,
     },
