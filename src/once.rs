@@ -114,6 +114,9 @@ impl Once {
     ///
     /// The job's [status](crate::Viewer::job) stays at least as long after the last try, or after the next slot is due.
     /// Its default is 7 days in a schedule, too.
+    ///
+    /// **A short time can hide a schedule that has died**, because the job's metrics in `tenure serve` end with its
+    /// status. With about three minutes or less, that can happen before a rule of `docs/alerts.yaml` fires.
     pub fn keep(mut self, keep: Duration) -> Self {
         self.keep = Some(keep);
         self
