@@ -508,3 +508,44 @@ async fn what_a_finished_step_has_left_in_its_session_is_spared() -> TestResult 
     })
     .await
 }
+
+/// Without SIGCHLD, `join` would outlive its command, and stay in the group.
+#[tokio::test]
+async fn the_end_of_the_command_is_seen_although_the_parent_has_blocked_signals() -> TestResult {
+    on_etcd(async |world| {
+        for call in ["join name value", "lock name", "elect name value", "once name slot"] {
+            let mut command = program("env", world, &["--block-signal=CHLD,CONT,USR1", TENURE]);
+            command.args(call.split(' ')).args(PATIENT.split(' ')).stdin(Stdio::piped());
+            // A shell would change its mask.
+            command.args(["--", "cat", "/proc/self/status", "-"]);
+            let mut running = Running::start(command)?;
+            let mask = loop {
+                if let Some(mask) = running.line().await?.strip_prefix("SigBlk:") {
+                    break u64::from_str_radix(mask.trim(), 16)?;
+                }
+            };
+            let blocked = [libc::SIGCHLD, libc::SIGCONT, libc::SIGUSR1].map(|signal| 1 << (signal - 1));
+            assert_eq!(mask, blocked.iter().sum::<u64>(), "{call}");
+
+            drop(running.child.stdin.take());
+            running.ends_with(0).await?;
+            assert!(world.session().await?.mutex("name").queue().await?.is_empty(), "{call}");
+        }
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_stopped_command_continues_although_the_parent_has_blocked_sigcont() -> TestResult {
+    on_etcd(async |world| {
+        let mut command = program("env", world, &["--block-signal=CONT", TENURE, "lock", "name"]);
+        command.args(PATIENT.split(' '));
+        let mut script = Script::start(command, "echo $$; kill -STOP $$")?;
+        let stat = format!("/proc/{}/stat", script.running.line().await?);
+        until("it has stopped", async || fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") T "))).await;
+        script.running.signal("-CONT").await?;
+        script.running.ends_with(0).await
+    })
+    .await
+}
