@@ -21,7 +21,7 @@ const REPORTS: usize = 4;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    log::init();
+    let _log = log::init_log();
     let etcd = common::etcd().await?;
     let shutdown = &CancellationToken::new();
     let has_failed = &Cell::new(false);

@@ -25,7 +25,7 @@ use tenure::{Leadership, SessionBuilder};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    log::init();
+    let _log = log::init_log();
     let shutdown = common::shutdown()?;
     let etcd = common::etcd().await?;
     let name = env::args().nth(1).unwrap_or_else(|| format!("api-{}", std::process::id()));

@@ -96,7 +96,8 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
         let rust = languages.iter().any(|language| language.starts_with("rust"));
         assert!(!rust || compiled.contains(&format!("include_str!(\"../{path}\")")), "nothing compiles {path}");
     }
-    let tests = Page::read("tests/command/guide.rs").text + &Page::read("tests/blocks/tests/guide.rs").text;
+    let tests = ["tests/command/guide.rs", "tests/command/log_recipe.rs", "tests/blocks/tests/guide.rs"];
+    let tests = tests.map(|path| Page::read(path).text).concat();
     for page in Page::all("docs/guide") {
         let name = page.path.file_stem().ok_or("no name")?.display();
         for block in page.blocks() {

@@ -46,7 +46,7 @@ const DEMO_TTL: Duration = Duration::from_secs(5);
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    log::init();
+    let _log = log::init_log();
     let args: Vec<String> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--listen", address] => serve(address, None, TTL).await,

@@ -258,7 +258,6 @@ async fn the_log_follows_its_variable_and_names_it_if_it_is_invalid() -> TestRes
     Ok(())
 }
 
-/// The guide's block changes the whole process, so only the examples run it.
 #[test]
 fn the_examples_set_up_their_log_as_the_guide_does() -> TestResult {
     let page = fs::read_to_string(Path::new(ROOT).join("docs/guide/observability.md"))?;

@@ -56,7 +56,6 @@ async fn these_are_only_compiled(endpoints: &str, shutdown: CancellationToken) -
     block!(connecting, 3);
     block!(leases, 1);
     block!(elections, 2);
-    block!(observability, 1);
     Ok(())
 }
 
