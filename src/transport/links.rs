@@ -9,6 +9,7 @@ use http::{Request, Response};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
 use tower::BoxError;
@@ -52,9 +53,11 @@ struct Current {
 
 type SearchOutcome = Shared<BoxFuture<'static, Result<Found, Failed>>>;
 
+/// A link, for as long as requests can get it.
 #[derive(Clone)]
 struct Found {
     link: Link,
+    _leaves: Arc<DropGuard>,
     _tending: Arc<AbortOnDropHandle<()>>,
 }
 
@@ -164,7 +167,8 @@ impl Links {
                     () = hanging_token.look_for(&tended, &overdue) => {}
                 }
             });
-            Ok(Found { link, _tending: AbortOnDropHandle::new(tending).into() })
+            let leaves = link.health.left.clone().drop_guard();
+            Ok(Found { link, _leaves: leaves.into(), _tending: AbortOnDropHandle::new(tending).into() })
         });
         let ended = |_| Err(Failed::new(Status::unknown("the runtime of the connection has shut down"), None));
         async move { search.await.unwrap_or_else(ended) }.boxed().shared()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::backend::Backend;
 use crate::common::log::Log;
-use crate::common::mesh::{KINDS, Mesh, Requests, Sickness, Symptom};
+use crate::common::mesh::{Fate, KINDS, Mesh, Requests, Says, Sickness, Symptom};
 use crate::common::proxy::Mode;
 use crate::common::{Detour, LONG, TestResult, World, enable_auth, secured, soon, until};
 use tenure::etcd_client::{Client, ConnectOptions, Txn, TxnOp, WatchStream};
@@ -39,6 +39,34 @@ async fn an_observer_moves_from_a_member_whose_watches_are_silent() -> TestResul
     first.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::Silence });
     let _term = etcd.session(LONG).await?.election("name").campaign("").await?;
     assert!(matches!(soon("the leader is seen", seen.next()).await, Some(Ok(Observation::Leader(_)))));
+    Ok(())
+}
+
+/// The first way goes on renewing. The second one refuses once, as a member does that has forgotten a token.
+#[tokio::test]
+async fn the_renewals_follow_a_move_without_a_failure() -> TestResult {
+    let etcd = World::start().await?.etcd;
+    let open = async |endpoints: [&str; 2]| {
+        let session = secured::builder(endpoints).ttl(LONG).patience(LONG).open().await?;
+        session.mutex("name").lock().await?.unlock().await?;
+        Ok(session)
+    };
+    let (first, second, session) = on_the_first_of_two(&etcd, open).await?;
+    let log = Log::default();
+    let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_writer(log.clone());
+    let _logging = tracing::subscriber::set_default(subscriber.finish());
+    let (opening, mut opened) = tokio::sync::watch::channel(0);
+    second.follow(move |path| {
+        path.strip_suffix("LeaseKeepAlive")?;
+        opening.send_modify(|streams| *streams += 1);
+        let refusal = Says::Status(tonic::Code::Unauthenticated, "etcdserver: invalid auth token");
+        (*opening.borrow() == 1).then_some((refusal, Fate::Dropped))
+    });
+
+    first.suffer(Sickness { kinds: vec![Requests::Writes], symptom: Symptom::TimedOut });
+    let _guard = soon("it moves", session.mutex("name").lock()).await?;
+    soon("a second renewal stream comes", opened.wait_for(|streams| *streams >= 2)).await?;
+    assert_eq!(lines(&log, "renewal failed"), [""; 0]);
     Ok(())
 }
 

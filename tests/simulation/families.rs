@@ -10,6 +10,7 @@ use crate::simulate;
 use crate::world::Millis;
 
 const ALL: &[usize] = &[0, 1, 2];
+const LAST: &[usize] = &[MEMBERS - 1];
 const FLEET: usize = 50;
 
 /// Longer than any time limit, and than two leases.
@@ -215,6 +216,18 @@ fn stall() {
 #[test]
 fn sick() {
     simulate(|plan| survives(plan.fault(&one(), LASTING_FAULT, sickness()), IDLE_BESIDE_SILENT_WATCH));
+}
+
+/// The sessions leave a member that still renews. Only their renewals would soon notice if the next one hangs.
+#[test]
+fn renewals_follow() {
+    simulate(|plan| {
+        plan.service.route = Route::LastMember;
+        plan.service.load = Load::Busy;
+        plan.deploys_after = None;
+        let fault = fastrand::choice([Sick { kinds: vec![Kind::Write], refuses: fastrand::bool() }, Draining]).unwrap();
+        plan.fault(LAST, LASTING_FAULT, fault).ends_no_term().at_most(StrayRenewals, 0);
+    });
 }
 
 /// A member hangs or is slow for a moment, goes on, and then hangs for good.

@@ -61,6 +61,10 @@ pub(crate) enum Figure {
     Dials,
     /// The most that were open at a time.
     Connections,
+    /// How often the writes of a replica have changed to a newer connection.
+    Moves,
+    /// Renewals of a session on a connection that it has left more than a second ago.
+    StrayRenewals,
     Requests,
     Logins,
     /// Writes and logins that were sent again while etcd worked on them.

@@ -20,6 +20,7 @@ mod families;
 mod figure;
 mod grpc;
 mod member;
+mod moves;
 mod net;
 mod plan;
 mod replica;

@@ -23,8 +23,9 @@ use crate::cluster::{Cluster, Fault, Kind};
 use crate::figure::Figure;
 use crate::grpc::{Messages, change_header, decode, encode};
 use crate::net::address;
-use crate::truth;
+use crate::replica::USER_LEASES;
 use crate::world::{Millis, WORLD, count, look, now, sleep, sleep_some, until, within};
+use crate::{moves, truth};
 
 /// etcd's own limit for a request.
 pub(crate) const REQUEST_TIMEOUT: Millis = 7_000;
@@ -184,6 +185,9 @@ impl Line {
             tracing::warn!("{self} sends a copy of {method}");
             count(Figure::Copies);
         }
+        if kind == Kind::Write && !is_health_check {
+            moves::note_write(self);
+        }
         let reply = match method {
             "MemberList" => Ok(self.member_list()),
             "Txn" if message.len() == 5 => ask_store(path, Body::new(Full::new(message))).await?.next().await,
@@ -213,6 +217,9 @@ impl Line {
         // Afterwards, a deadline that is too late would be right.
         truth::check_session(self.replica);
         let PbLeaseKeepAliveRequest { id } = decode(&message);
+        if id >= USER_LEASES.end {
+            moves::note_renewal(self);
+        }
         if !self.has(&Fault::Unrenewed) {
             self.admit_renewal(id).await?;
             return ask_store(path, Body::new(Full::new(message))).await?.next().await;

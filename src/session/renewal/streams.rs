@@ -11,14 +11,18 @@
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is
 //!    needed.
+//! 6. The renewals follow the session to each new connection, because they are what notices a member that hangs. A
+//!    stream that is *left behind* goes on until another one is ahead of it.
 
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt as _, select_all};
+use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, select_all};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::client::requests::Requests;
 use crate::clock::{Moment, nap};
@@ -31,7 +35,7 @@ use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_TIMEOUT};
 use crate::telemetry::hex;
 use crate::transport::warnings::RenewalFailure;
-use crate::transport::{Transport, patiently, with_first_reply};
+use crate::transport::{FirstReply, Transport, patiently, with_first_reply};
 use crate::{backoff, telemetry};
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
@@ -45,11 +49,31 @@ enum StreamEnd {
     Lost(Loss),
     /// Another stream is ahead.
     Overtaken,
+    /// The session has moved to another connection. The stream can still renew.
+    LeftBehind(Box<RenewalStream>),
     Broken {
         why: String,
         /// It has renewed the lease before.
         renewed: bool,
     },
+}
+
+/// A stream that is open.
+struct RenewalStream {
+    renewals: LeaseKeeper,
+    replies: LeaseKeepAliveStream,
+    /// When the last renewal was sent. The first one counts only if it has proved anything.
+    last: Option<Moment>,
+    /// When those were sent that have no reply.
+    unanswered: VecDeque<Moment>,
+    /// Fires when the session leaves the connection. `None` once the stream is left behind.
+    link_left: Option<CancellationToken>,
+}
+
+impl RenewalStream {
+    fn is_overtaken(&self, lease: &Lease) -> bool {
+        self.unanswered.front().copied().or(self.last).is_some_and(|sent| lease.sent() > sent)
+    }
 }
 
 /// The renewals of one lease.
@@ -67,6 +91,7 @@ impl Renewals<'_> {
         let lease = &self.lease;
         let mut pauses = backoff::delays_up_to(times::pause(lease.ttl));
         let mut streams: Vec<BoxFuture<'_, StreamEnd>> = Vec::new();
+        let mut left_behind = FuturesUnordered::new();
         loop {
             if self.needs_another(streams.len()) {
                 streams.push(self.stream().boxed());
@@ -74,18 +99,26 @@ impl Renewals<'_> {
             let left = self.silence(streams.len()).map_or(lease.ttl, |silence| silence.since(Moment::now()));
             let (end, index, _) = tokio::select! {
                 ended = select_all(&mut streams) => ended,
+                Some(end) = left_behind.next() => match end {
+                    StreamEnd::Lost(loss) => return loss,
+                    _ => continue,
+                },
                 () = nap(left) => continue,
             };
             drop(streams.swap_remove(index));
             let (why, renewed) = match end {
                 StreamEnd::Lost(loss) => return loss,
                 StreamEnd::Overtaken => continue,
+                StreamEnd::LeftBehind(stream) => {
+                    left_behind.push(self.go_on(*stream));
+                    continue;
+                }
                 StreamEnd::Broken { why, renewed } => (why, renewed),
             };
-            telemetry::renewal_failed();
-            tracing::debug!(lease = lease.id, lease_hex = %hex(lease.id), why = &*printable(&why), "renewal failed");
-            self.failure.set(why);
-            self.core.outage.begin();
+            // The new member may refuse the old token, for example. That is no failure while the old member renews.
+            if left_behind.is_empty() || self.needs_another(1) {
+                self.note_failure(why);
+            }
             if renewed {
                 pauses.reset();
             } else if !self.needs_another(streams.len()) {
@@ -94,6 +127,14 @@ impl Renewals<'_> {
             let pause = pauses.next();
             streams.push(sleep(pause).then(|()| self.stream()).boxed());
         }
+    }
+
+    fn note_failure(&self, why: String) {
+        let lease = self.lease.id;
+        telemetry::renewal_failed();
+        tracing::debug!(lease, lease_hex = %hex(lease), why = &*printable(&why), "renewal failed");
+        self.failure.set(why);
+        self.core.outage.begin();
     }
 
     /// Returns whether so many streams are too few, because they have been silent for too long.
@@ -134,7 +175,7 @@ impl Renewals<'_> {
         let mut client = self.requests.client.lease_client();
         let opening = with_first_reply(self.requests.budget.caller.repeats(client.keep_alive(self.lease.id)));
         let opening = patiently(times::patience(self.lease.ttl), self.core.recovery.over(), opening);
-        let ((renewals, replies), first) = match opening.await {
+        let ((renewals, replies), FirstReply { reply: first, link_left }) = match opening.await {
             None => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
             Some((Err(error), _)) => return self.broken(error, false).await,
             Some((Ok(stream), first)) => (stream, first),
@@ -142,45 +183,49 @@ impl Renewals<'_> {
         if let Some(first) = &first {
             self.hear(opened, first);
         }
-        self.go_on(renewals, replies, first.map(|_| opened)).await
+        let last = first.map(|_| opened);
+        let unanswered = VecDeque::new();
+        self.go_on(RenewalStream { renewals, replies, last, unanswered, link_left: Some(link_left) }).await
     }
 
-    /// Renews over a stream that is open. `last` is when its first renewal was sent, if that has proved anything.
-    async fn go_on(
-        &self,
-        mut renewals: LeaseKeeper,
-        mut replies: LeaseKeepAliveStream,
-        mut last: Option<Moment>,
-    ) -> StreamEnd {
+    /// Renews over a stream that is open.
+    async fn go_on(&self, mut stream: RenewalStream) -> StreamEnd {
         let Self { core, lease, .. } = self;
+        let is_left_behind = stream.link_left.is_none();
         // Sessions that were opened in the same second, or lost their connections in it, renew at different times from
         // then on.
-        let mut share = fastrand::f64();
-        let mut unanswered = VecDeque::new();
+        let mut share = if is_left_behind { 1.0 } else { fastrand::f64() };
         loop {
-            if let Some(last) = last {
-                if lease.sent() > *unanswered.front().unwrap_or(&last) {
+            if let Some(last) = stream.last {
+                if stream.is_overtaken(lease) {
                     return StreamEnd::Overtaken;
                 }
-                let due = last + times::interval(lease.ttl, unanswered.is_empty()).mul_f64(share);
+                let due = last + times::interval(lease.ttl, stream.unanswered.is_empty()).mul_f64(share);
                 tokio::select! {
-                    reply = replies.message() => {
-                        match self.take(reply, unanswered.pop_front()).await {
+                    reply = stream.replies.message() => {
+                        match self.take(reply, stream.unanswered.pop_front()).await {
                             Some(end) => return end,
                             None => continue,
                         }
                     }
-                    () = nap(due.since(Moment::now())) => if Moment::now() < due {
-                        continue;
-                    },
-                    () = core.renew_now.notified(), if unanswered.is_empty() => {}
+                    Some(()) = OptionFuture::from(stream.link_left.as_ref().map(CancellationToken::cancelled)) => {
+                        stream.link_left = None;
+                        return StreamEnd::LeftBehind(stream.into());
+                    }
+                    // One more renewal would put a stream that is left behind ahead again.
+                    () = nap(due.since(Moment::now())) => {
+                        if Moment::now() < due || is_left_behind && stream.is_overtaken(lease) {
+                            continue;
+                        }
+                    }
+                    () = core.renew_now.notified(), if stream.unanswered.is_empty() && !is_left_behind => {}
                 }
                 share = 1.0;
             }
             let now = Moment::now();
-            last = Some(now);
-            unanswered.push_back(now);
-            if let Err(error) = renewals.keep_alive().await {
+            stream.last = Some(now);
+            stream.unanswered.push_back(now);
+            if let Err(error) = stream.renewals.keep_alive().await {
                 return self.broken(error, true).await;
             }
         }

@@ -5,24 +5,38 @@ use std::cell::Cell;
 
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use prost::Message as _;
+use tokio_util::sync::CancellationToken;
 
 tokio::task_local! {
-    static FIRST_REPLY: Cell<Option<PbLeaseKeepAliveResponse>>;
+    static FIRST_REPLY: Cell<FirstReply>;
+}
+
+/// What the channel has seen of a new renewal stream.
+#[derive(Default)]
+pub(crate) struct FirstReply {
+    pub(crate) reply: Option<PbLeaseKeepAliveResponse>,
+    /// Fires when new requests take another connection than this stream. On a client of the user's, it never does.
+    pub(crate) link_left: CancellationToken,
 }
 
 /// Awaits `opening`, which opens a renewal stream. Also returns the first reply, if it was seen.
-pub(crate) async fn with_first_reply<F: Future>(opening: F) -> (F::Output, Option<PbLeaseKeepAliveResponse>) {
+pub(crate) async fn with_first_reply<F: Future>(opening: F) -> (F::Output, FirstReply) {
     let opening = async {
         let opened = opening.await;
         (opened, FIRST_REPLY.with(Cell::take))
     };
-    FIRST_REPLY.scope(Cell::new(None), opening).await
+    FIRST_REPLY.scope(Cell::default(), opening).await
 }
 
-/// Keeps the reply at the beginning of a response, if it is complete and somebody waits for it.
-pub(crate) fn note(data: &[u8]) {
+/// Keeps the reply at the beginning of a response, if somebody waits for it.
+pub(crate) fn note(data: &[u8], link_left: &CancellationToken) {
+    let _ = FIRST_REPLY.try_with(|first| first.set(FirstReply { reply: decode(data), link_left: link_left.clone() }));
+}
+
+/// Returns the reply if it is complete.
+fn decode(data: &[u8]) -> Option<PbLeaseKeepAliveResponse> {
     // One byte says "not compressed", four have the length.
-    let Some((&[0, a, b, c, d], rest)) = data.split_first_chunk() else { return };
-    let Some(message) = rest.get(..u32::from_be_bytes([a, b, c, d]) as usize) else { return };
-    let _ = FIRST_REPLY.try_with(|first| first.set(PbLeaseKeepAliveResponse::decode(message).ok()));
+    let (&[0, a, b, c, d], rest) = data.split_first_chunk()? else { return None };
+    let message = rest.get(..u32::from_be_bytes([a, b, c, d]) as usize)?;
+    PbLeaseKeepAliveResponse::decode(message).ok()
 }

@@ -30,6 +30,8 @@ pub(crate) struct LinkHealth {
     answered: Notify,
     /// Another member serves what this one has failed to.
     pub(crate) replaced: CancellationToken,
+    /// No new request takes this connection, for whatever reason.
+    pub(crate) left: CancellationToken,
     /// Each stream of the user's has a receiver, and ends when this is true.
     pub(crate) is_dead: watch::Sender<bool>,
     /// When the last write was sent that was answered promptly.
