@@ -1,5 +1,7 @@
 //! Gives each request the link in use, and begins the search for another one when that link is not fit.
 
+mod supervisor;
+
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, Mutex, Weak};
@@ -7,8 +9,7 @@ use std::sync::{Arc, Mutex, Weak};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use http::{Request, Response};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
@@ -18,12 +19,10 @@ use super::connection::caller::Origin;
 use super::connection::exchange::Exchange;
 use super::connection::link::{Link, unreachable};
 use super::connection::request_kind::RequestKind;
-use super::connection::status_class::most_telling;
 use super::discovery::route::Route;
-use super::failover::decision;
 use super::login::disabled::TOKEN;
 use super::login::hanging::HangingToken;
-use super::times::{CALL_TIMEOUT, RETRY_INTERVAL};
+use super::times::RETRY_INTERVAL;
 use crate::error::unsent;
 use crate::sync::lock;
 
@@ -141,71 +140,6 @@ impl Links {
         let weak = old.as_ref().map_or_else(Weak::new, Arc::downgrade);
         let outcome = self.search(endpoints.clone(), old, earlier);
         current.insert(Current { endpoints, outcome, old: weak }).clone()
-    }
-
-    /// Searches in a task of its own, because a caller with a short limit gives up before the search ends. The last
-    /// search has failed for the `earlier` reason, if it has.
-    fn search(&self, endpoints: Arc<[String]>, old: Option<Arc<Found>>, earlier: Option<Status>) -> SearchOutcome {
-        let route = self.0.route.clone();
-        let links = Arc::downgrade(&self.0);
-        let hanging_token = self.0.hanging_token.clone();
-        let search = self.0.runtime.spawn(async move {
-            let found = route.find(&endpoints, old.as_ref().map(|old| &old.link)).await;
-            let link = found.map_err(|status| Failed::new(most_telling(status, earlier), old.clone()))?;
-            if let Some(old) = old {
-                if old.link.is(&link) {
-                    return Ok(Found::clone(&old));
-                }
-                tokio::spawn(Self::supervise_streams(links.clone(), old.link.clone()));
-            }
-            let tended = link.clone();
-            let tending = tokio::spawn(async move {
-                let overdue = Notify::new();
-                tokio::select! {
-                    () = route.follow(&tended) => {}
-                    () = Self::supervise(links, &tended, &overdue) => {}
-                    () = hanging_token.look_for(&tended, &overdue) => {}
-                }
-            });
-            let leaves = link.health.left.clone().drop_guard();
-            Ok(Found { link, _leaves: leaves.into(), _tending: AbortOnDropHandle::new(tending).into() })
-        });
-        let ended = |_| Err(Failed::new(Status::unknown("the runtime of the connection has shut down"), None));
-        async move { search.await.unwrap_or_else(ended) }.boxed().shared()
-    }
-
-    /// Begins searches while something is overdue on `link`. No request may come to do that: a stream only waits. A
-    /// search that finds another link ends this task.
-    async fn supervise(links: Weak<SharedLinks>, link: &Link, overdue: &Notify) {
-        while !link.health.is_over() {
-            link.health.until_overdue().await;
-            overdue.notify_one();
-            if let Some(links) = links.upgrade() {
-                Self(links).newest_search();
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    /// Checks the member of a link that is not in use any more, for as long as the user has streams there.
-    async fn supervise_streams(links: Weak<SharedLinks>, old: Link) {
-        let checking = async {
-            while let Some(links) = links.upgrade().filter(|_| !old.health.is_over()) {
-                let new = Self(links).link_for(RequestKind::Read, Origin::User).await;
-                if let Ok(new) = new
-                    && decision::is_dead(&old, &new).await
-                {
-                    old.health.is_dead.send_replace(true);
-                    return;
-                }
-                sleep(CALL_TIMEOUT).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            () = old.health.is_dead.closed() => {}
-            () = checking => {}
-        }
     }
 
     pub(super) async fn send(self, request: Request<Body>, origin: Origin) -> Result<Response<Body>, BoxError> {

@@ -149,7 +149,7 @@ pub(crate) async fn on(
     world.check_that_nothing_is_left().await
 }
 
-/// A way to an etcd of one member that can be disturbed.
+/// A way to one member that can be disturbed.
 pub(crate) struct Detour {
     pub(crate) link: Link,
     pub(crate) endpoint: String,
@@ -232,8 +232,12 @@ impl World {
     }
 
     pub(crate) fn detour(&self) -> TestResult<Detour> {
+        self.detour_to(0)
+    }
+
+    pub(crate) fn detour_to(&self, member: usize) -> TestResult<Detour> {
         let (link, (listener, address)) = (Link::new(), proxy::listen()?);
-        let (member, over) = (self.etcd.endpoints()[0].parse()?, link.clone());
+        let (member, over) = (self.etcd.endpoints()[member].parse()?, link.clone());
         let connections = Arc::new(AtomicUsize::new(0));
         let made = connections.clone();
         let find = move |_| {

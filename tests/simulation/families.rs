@@ -7,6 +7,7 @@ use crate::figure::Figure::*;
 use crate::plan::{Load, Plan, Route, Unlucky};
 use crate::revival::Revival;
 use crate::simulate;
+use crate::steady::{self, Steady};
 use crate::world::Millis;
 
 const ALL: &[usize] = &[0, 1, 2];
@@ -292,6 +293,96 @@ fn far() {
 fn slow_member() {
     simulate(|plan| {
         plan.fault(&one(), LASTING_FAULT, slowness()).ends_no_term().at_most(IdleInVain, IDLE_AFTER_SLOW_ANSWERS);
+    });
+}
+
+/// Answers are late, but too early for a failover.
+fn lateness(most: Millis) -> Fault {
+    let time = fastrand::u64(300..=most);
+    fastrand::choice([Slow { least: time, most: time }, Delayed(direction(), time)]).unwrap()
+}
+
+/// All replicas are on the same follower, with streams of their own. Each may move once.
+fn on_a_follower<'a>(plan: &'a mut Plan, steady: &'static [Steady]) -> &'a mut Plan {
+    plan.service.route = Route::LastMember;
+    plan.service.load = Load::Streams;
+    plan.service.steady = steady;
+    plan.deploys_after = None;
+    plan.at = steady::BEGIN;
+    plan.ends_no_term().spares_the_user().at_most(Moves, 3)
+}
+
+/// The sessions leave after a few locks. The member still serves the user's streams.
+#[test]
+fn late_member() {
+    simulate(|plan| {
+        on_a_follower(plan, &[Steady::Locks]).fault(LAST, LASTING_FAULT, lateness(700));
+        plan.at_most(SlowLocks, 3 * 2).at_most(IllStreamsEnded, 0).at_most(StrayRenewals, 0);
+    });
+}
+
+/// The user hears of the hang in time to renew a lease of 5 s elsewhere.
+#[test]
+fn late_then_frozen() {
+    simulate(|plan| {
+        plan.service.user_ttl = 5_000;
+        on_a_follower(plan, &[Steady::Locks]).fault(LAST, 3_000, lateness(400));
+        plan.later(fastrand::u64(3_000..15_000)).fault(LAST, 10_000, Frozen);
+    });
+}
+
+/// A write that never gets its answer is no reason to check the old member all the time.
+#[test]
+fn late_and_abandoned() {
+    simulate(|plan| {
+        on_a_follower(plan, &[Steady::Locks, Steady::GivesUp]).fault(LAST, 5_000, lateness(400));
+        // Three reads each time: every 5 s, and up to five times more while the pauses grow. Five more to connect and move.
+        plan.at_most(Checks, 3 * (3 * (6 + 5) + 5));
+    });
+}
+
+/// Wherever the sessions go, that member is soon late.
+#[test]
+fn late_in_turns() {
+    simulate(|plan| {
+        on_a_follower(plan, &[Steady::Locks]);
+        for member in [2, 0, 1, 2, 0] {
+            plan.fault(&[member], 3_000, lateness(400)).later(3_000);
+        }
+    });
+}
+
+/// Each session dials once to compare, and stays.
+#[test]
+fn late_everywhere() {
+    simulate(|plan| {
+        on_a_follower(plan, &[Steady::Locks]).fault(ALL, LASTING_FAULT, lateness(400));
+        plan.at_most(Moves, 0).at_most(Dials, 3 * 2);
+    });
+}
+
+/// Writes wait 320 ms behind the user's values. A new connection would look better.
+fn behind_values<'a>(plan: &'a mut Plan, direction: Direction, steady: &'static [Steady]) -> &'a mut Plan {
+    plan.replicas = 1;
+    on_a_follower(plan, steady).fault(ALL, LASTING_FAULT, Narrow(direction, 250)).at_most(Moves, 0)
+}
+
+#[test]
+fn late_behind_uploads() {
+    simulate(|plan| _ = behind_values(plan, ToEtcd, &[Steady::Locks, Steady::Uploads(80_000)]).at_most(Dials, 1));
+}
+
+#[test]
+fn late_behind_downloads() {
+    simulate(|plan| _ = behind_values(plan, FromEtcd, &[Steady::Locks, Steady::Downloads(80_000)]).at_most(Dials, 1));
+}
+
+/// No value is large, so the session compares. But the tunnel leads to the same member.
+#[test]
+fn late_in_a_tunnel() {
+    simulate(|plan| {
+        plan.members = 1;
+        behind_values(plan, ToEtcd, &[Steady::Uploads(10_000); 8]).service.route = Route::Balancer;
     });
 }
 

@@ -51,6 +51,8 @@ pub(crate) enum Figure {
     FailedReads,
     FailedTries,
     FailedWrites,
+    /// Steady locks that have taken more than 250 ms with their release.
+    SlowLocks,
     UserLeasesLost,
     /// Streams of the user's that were ended on a member that is well.
     WellStreamsEnded,
@@ -66,6 +68,8 @@ pub(crate) enum Figure {
     /// Renewals of a session on a connection that it has left more than a second ago.
     StrayRenewals,
     Requests,
+    /// Reads and writes that only check a member.
+    Checks,
     Logins,
     /// Writes and logins that were sent again while etcd worked on them.
     Copies,

@@ -26,6 +26,7 @@ mod plan;
 mod replica;
 mod revival;
 mod run;
+mod steady;
 mod system;
 mod truth;
 mod world;

@@ -185,6 +185,9 @@ impl Line {
             tracing::warn!("{self} sends a copy of {method}");
             count(Figure::Copies);
         }
+        if is_health_check && method != "MemberList" {
+            count(Figure::Checks);
+        }
         if kind == Kind::Write && !is_health_check {
             moves::note_write(self);
         }

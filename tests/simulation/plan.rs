@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Fault, MEMBERS};
 use crate::figure::Figure::{self, *};
 use crate::revival::Revival;
+use crate::steady::Steady;
 use crate::world::Millis;
 
 /// These figures are 0 whatever happens.
@@ -65,8 +66,11 @@ pub(crate) enum Load {
 pub(crate) struct Service {
     pub(crate) route: Route,
     pub(crate) load: Load,
+    pub(crate) steady: &'static [Steady],
     pub(crate) has_password: bool,
     pub(crate) ttl: Millis,
+    /// That of the lease which a replica keeps beside its session.
+    pub(crate) user_ttl: Millis,
     /// How long a session may take to open, if not as long as by default.
     pub(crate) patience: Option<Millis>,
 }
@@ -129,7 +133,9 @@ impl Plan {
             route: fastrand::choice([Route::AllMembers, Route::AllMembers, Route::OneMember, Route::Balancer]).unwrap(),
             load: fastrand::choice([Load::Idle, Load::Streams, Load::Busy, Load::Busy]).unwrap(),
             has_password: fastrand::u8(..4) == 0,
+            steady: &[],
             ttl: 10_000,
+            user_ttl: 10_000,
             patience: None,
         };
         Self {

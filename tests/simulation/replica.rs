@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use tenure::etcd_client::{Channel, Client, Error, LeaseGrantOptions, ResponseHeader, WatchStream};
@@ -84,12 +85,13 @@ impl Replica {
         };
         peak(Figure::Open, now() - begun);
         SESSIONS.lock().unwrap().insert(self.index, (session.clone(), self.service.ttl));
+        let steady = join_all(self.service.steady.iter().map(|steady| steady.run(&session, self.index)));
         let beside = async {
             tokio::join!(
                 self.watch_health(&session),
                 self.observe(&session),
                 self.lock(&session),
-                self.ask(&session),
+                join(self.ask(&session), steady),
                 self.use_client(session.client())
             )
         };
@@ -266,7 +268,14 @@ impl Replica {
     async fn keep_lease(&self, mut client: Client) {
         let lease = USER_LEASES.start + self.index as i64;
         let options = LeaseGrantOptions::new().with_id(lease);
-        WORLD.etcd.client().await.unwrap().lease_grant(10, Some(options)).await.unwrap();
+        WORLD
+            .etcd
+            .client()
+            .await
+            .unwrap()
+            .lease_grant(self.service.user_ttl as i64 / 1_000, Some(options))
+            .await
+            .unwrap();
         loop {
             let mut header = None;
             let renewing = async {
@@ -277,7 +286,7 @@ impl Replica {
                         return Ok(());
                     };
                     header = reply.take_header();
-                    sleep(3_000).await;
+                    sleep(self.service.user_ttl * 3 / 10).await;
                 }
             };
             match renewing.await {

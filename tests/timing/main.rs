@@ -15,6 +15,7 @@ mod large_fleet;
 mod latency;
 mod opening;
 mod rewind;
+mod slow_member;
 mod stall;
 
 use tokio::sync::{Semaphore, SemaphorePermit};

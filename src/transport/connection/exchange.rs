@@ -94,6 +94,10 @@ impl Exchange {
         // etcd may refuse a write before Raft has it.
         if self.kind().is_proposal() && !response.headers().contains_key(Status::GRPC_STATUS) {
             self.health.note_write(self.sent);
+            // A login takes long on any member, and a session that waits for a grant delays nobody.
+            if self.kind() == RequestKind::Write && self.uri.path() != AUTHENTICATE {
+                self.health.time_write(self.sent);
+            }
         }
         Ok(response.map(|body| Body::new(Incoming { exchange: self.clone(), body, has_begun: false, moved })))
     }
@@ -106,11 +110,10 @@ impl Exchange {
             return pending().await;
         }
 
-        let is_small = || self.length.load(Relaxed) <= SMALL_BYTES;
         let overtaken = async {
             let elected = self.health.until_elected();
             sleep(SILENCE_THRESHOLD).await;
-            if !self.kind().is_proposal() || !is_small() {
+            if !self.kind().is_proposal() || self.is_upload() {
                 return pending().await;
             }
             tokio::select! {
@@ -122,9 +125,24 @@ impl Exchange {
         self.health.replaced.run_until_cancelled(overtaken).await;
 
         // Health checks wait behind a long upload, so any other member looks better. The same would happen there.
-        if !is_small() {
+        if self.is_upload() {
             pending().await
         }
+    }
+
+    /// Notes that a part of the request leaves.
+    fn on_request(&self, data: &[u8]) {
+        let kind = *self.kind.get_or_init(|| RequestKind::of(self.uri.path(), data));
+        let was_upload = self.is_upload();
+        self.length.fetch_add(data.len(), Relaxed);
+        if self.is_upload() && !was_upload {
+            self.health.late_writes().begin_upload();
+        }
+        self.health.on_request(kind);
+    }
+
+    fn is_upload(&self) -> bool {
+        self.length.load(Relaxed) > SMALL_BYTES && !self.kind().is_stream()
     }
 
     /// Returns what ends the request after its response has begun.
@@ -158,6 +176,14 @@ impl Exchange {
     }
 }
 
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        if self.is_upload() {
+            self.health.late_writes().end_upload(Instant::now());
+        }
+    }
+}
+
 /// Returns the header of the reply that begins with `data`. It is the first field of each of etcd's replies.
 fn header_of(data: &[u8]) -> Option<PbResponseHeader> {
     const FIRST_FIELD: u8 = 0x0a;
@@ -177,9 +203,7 @@ impl http_body::Body for Outgoing {
         if let Some(Ok(frame)) = &frame
             && let Some(message) = frame.data_ref()
         {
-            let Exchange { health, uri, kind, length, .. } = &*self.exchange;
-            length.fetch_add(message.len(), Relaxed);
-            health.on_request(*kind.get_or_init(|| RequestKind::of(uri.path(), message)));
+            self.exchange.on_request(message);
         }
         Poll::Ready(frame)
     }
@@ -195,6 +219,10 @@ impl Incoming {
             && let Some(header) = header_of(data)
         {
             self.exchange.health.read_header(&header);
+        }
+        // A large reply or event comes in full frames.
+        if data.len() >= SMALL_BYTES {
+            self.exchange.health.late_writes().on_download(Instant::now());
         }
         self.has_begun = true;
         self.exchange.health.on_response(kind, self.exchange.sent);

@@ -21,6 +21,7 @@
 //! | `streams.rs` | the time of a late grant does not count as silence | each session opens more renewal streams at once |
 //! | `health.rs` | a member that has just answered slowly causes no search | the searches keep etcd overloaded |
 //! | `health.rs` | a write is sent again if etcd has a new leader | no search finds it lost, and etcd says so only after 7 s |
+//! | `decision.rs` | a slow member is not compared with another one | each session adds a connection to the overload |
 //! | `pings.rs` | a late ping ends no connection | a fleet opens its connections and watches again during the overload |
 //! | `dial.rs` | a silent balancer is dialled rarely | a fleet behind it does not come back |
 //! | `hanging.rs` | a token is checked more rarely | a fleet with passwords comes back later |

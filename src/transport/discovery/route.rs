@@ -1,6 +1,6 @@
 //! What the connections to one cluster share.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -11,6 +11,7 @@ use super::names::{Lookup, Names};
 use super::settings::{Options, Settings};
 use crate::transport::connection::link::Link;
 use crate::transport::connection::route_facts::RouteFacts;
+use crate::transport::failover::slowness::ComparisonPause;
 use crate::transport::login::disabled::Login;
 
 /// All that a search needs to know.
@@ -21,6 +22,7 @@ pub(crate) struct Route {
     pub(crate) login: Login,
     pub(crate) names: Names,
     pub(crate) facts: Arc<RouteFacts>,
+    pub(crate) comparison_pause: Mutex<ComparisonPause>,
 }
 
 impl Route {
@@ -33,6 +35,7 @@ impl Route {
             login: Login::default(),
             names: Names::new(lookup, endpoints),
             facts: Arc::default(),
+            comparison_pause: Mutex::default(),
         }
     }
 

@@ -27,11 +27,21 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between two connections to a balancer that are silent, while the sessions recover.
 const PATIENT_REDIAL_PAUSE: Duration = Duration::from_secs(2);
 
+/// Why the session looks for another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    /// Something is overdue, or there is no connection.
+    Failure,
+    /// The member serves, but [late](super::slowness).
+    Slowness,
+}
+
 /// What the dials of one search share.
 pub(crate) struct Dials<'a> {
     pub(crate) route: &'a Route,
     /// The link in use so far.
     old: Option<&'a Link>,
+    trouble: Trouble,
     begun: Instant,
     /// Health checks that are repeated take turns, so that their rate does not grow with the number of members.
     turn: Mutex<()>,
@@ -47,8 +57,8 @@ pub(crate) struct Dial {
 }
 
 impl<'a> Dials<'a> {
-    pub(crate) fn new(route: &'a Route, old: Option<&'a Link>) -> Self {
-        Self { route, old, begun: Instant::now(), turn: Mutex::new(()), silent_dial: None.into() }
+    pub(crate) fn new(route: &'a Route, old: Option<&'a Link>, trouble: Trouble) -> Self {
+        Self { route, old, trouble, begun: Instant::now(), turn: Mutex::new(()), silent_dial: None.into() }
     }
 
     /// Returns the link in use, unless its connection has ended.
@@ -77,7 +87,10 @@ impl<'a> Dials<'a> {
             link.keep_token(old.token().as_ref());
         }
         if let Some(old) = self.in_use() {
-            let doubted = old.health.unanswered().doubted(self.begun, Instant::now());
+            let doubted = match self.trouble {
+                Trouble::Failure => old.health.unanswered().doubted(self.begun, Instant::now()),
+                Trouble::Slowness => vec![RequestKind::Write],
+            };
             if !old.is_worse(&link, &doubted, HEAD_START).await? {
                 return Ok(old.clone());
             }

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::Status;
 
+use super::slowness::LateWrites;
 use super::unanswered::Unanswered;
 use crate::error::explain;
 use crate::sync::lock;
@@ -28,6 +29,9 @@ pub(crate) struct LinkHealth {
     /// A wait for an answer has begun.
     asked: Notify,
     answered: Notify,
+    late_writes: Mutex<LateWrites>,
+    /// An answer has shown that the member is slow.
+    slow: Notify,
     /// Another member serves what this one has failed to.
     pub(crate) replaced: CancellationToken,
     /// No new request takes this connection, for whatever reason.
@@ -64,6 +68,24 @@ impl LinkHealth {
         if last != 0 && last < header.raft_term && self.facts.recoveries.all_last() {
             self.elected.notify_waiters();
         }
+    }
+
+    /// Returns whether the last replies on both connections came from the same member.
+    pub(crate) fn has_same_member(&self, other: &Self) -> bool {
+        self.member.load(Relaxed) == other.member.load(Relaxed)
+    }
+
+    /// Notes whether the answer to a write that was `sent` then is late.
+    pub(crate) fn time_write(&self, sent: Instant) {
+        let is_slow = self.late_writes().on_answer(sent, Instant::now());
+        if is_slow {
+            self.slow.notify_waiters();
+        }
+    }
+
+    /// Completes when the next answer shows that the member is slow.
+    pub(crate) async fn until_slow(&self) {
+        self.slow.notified().await;
     }
 
     /// Notes the answer to a write that was `sent` then.
@@ -194,5 +216,9 @@ impl LinkHealth {
 
     pub(crate) fn unanswered(&self) -> MutexGuard<'_, Unanswered> {
         lock(&self.unanswered)
+    }
+
+    pub(crate) fn late_writes(&self) -> MutexGuard<'_, LateWrites> {
+        lock(&self.late_writes)
     }
 }

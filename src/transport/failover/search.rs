@@ -1,7 +1,7 @@
 //! The search for a member that serves.
 //!
 //! 1. Names are resolved anew, all at the same time. The members are asked one after the other, the next one without
-//!    waiting long for the one before. The link in use so far is asked first.
+//!    waiting long for the one before. The link in use so far is asked first, unless it is known to be slow.
 //! 2. The first member wins that serves a read, and does clearly better than the member in use.
 //! 3. The search fails when each address has failed once. Until then it dials again where it has no connection, and
 //!    where an address may stand for several members. The first dial may have been lost in the outage, or a balancer
@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use super::dial::{Dial, Dials};
+use super::dial::{Dial, Dials, Trouble};
 use crate::error::shows_wrong_setting;
 use crate::transport::connection::link::{Link, blame_port, unreachable};
 use crate::transport::connection::status_class::StatusClass;
@@ -73,9 +73,14 @@ struct Search<'a> {
 }
 
 /// Searches among the `given` endpoints. `old` is the link in use so far.
-pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Link>) -> Result<Link, Status> {
-    let dials = &Dials::new(route, old);
-    let recheck = dials.in_use().map(|old| dials.recheck(old).shared());
+pub(crate) async fn search(
+    route: &Route,
+    given: &Arc<[String]>,
+    old: Option<&Link>,
+    trouble: Trouble,
+) -> Result<Link, Status> {
+    let dials = &Dials::new(route, old, trouble);
+    let recheck = dials.in_use().filter(|_| trouble == Trouble::Failure).map(|old| dials.recheck(old).shared());
     // One late answer is no reason to read settings and names again.
     if let Some(recheck) = recheck.clone()
         && let Ok(Ok(old)) = timeout(HEAD_START, recheck).await
@@ -83,7 +88,7 @@ pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
         return Ok(old);
     }
     let valid = route.settings.read().await.map_err(unreachable)?;
-    let search = Search {
+    let mut search = Search {
         dials,
         options: &valid.options,
         member_list: route.members.member_list(),
@@ -95,6 +100,10 @@ pub(crate) async fn search(route: &Route, given: &Arc<[String]>, old: Option<&Li
         redials: Attempts::new(),
         errors: Vec::new(),
     };
+    // A comparison has time for one member, and the slow one may be the only given one.
+    if trouble == Trouble::Slowness {
+        search.add_advertised();
+    }
     search.run(&route.settings.endpoints(given, &valid)).await
 }
 
