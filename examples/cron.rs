@@ -19,9 +19,13 @@ use tokio_util::sync::CancellationToken;
 const PERIOD: Duration = Duration::from_millis(500);
 const REPORTS: usize = 4;
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let _log = log::init_log();
+    run()
+}
+
+#[tokio::main]
+async fn run() -> anyhow::Result<()> {
     let etcd = common::etcd().await?;
     let shutdown = &CancellationToken::new();
     let has_failed = &Cell::new(false);

@@ -23,9 +23,13 @@ use std::time::Duration;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tenure::{Leadership, SessionBuilder};
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let _log = log::init_log();
+    run()
+}
+
+#[tokio::main]
+async fn run() -> anyhow::Result<()> {
     let shutdown = common::shutdown()?;
     let etcd = common::etcd().await?;
     let name = env::args().nth(1).unwrap_or_else(|| format!("api-{}", std::process::id()));

@@ -14,9 +14,13 @@ use tokio_util::sync::CancellationToken;
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let _log = init_log(); // the schedule logs the errors of `report`
+    run()
+}
+
+#[tokio::main]
+async fn run() -> anyhow::Result<()> {
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = tenure::Session::connect(endpoints).await?;
     let day = Duration::from_secs(24 * 60 * 60);

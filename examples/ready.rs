@@ -17,9 +17,13 @@ use tokio_util::sync::CancellationToken;
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let _log = init_log();
+    run()
+}
+
+#[tokio::main]
+async fn run() -> anyhow::Result<()> {
     let listener = TcpListener::bind(std::env::args().nth(1).unwrap_or("127.0.0.1:8080".into())).await?;
     let address = listener.local_addr()?.to_string();
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());

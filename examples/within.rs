@@ -12,9 +12,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let _log = init_log();
+    run()
+}
+
+#[tokio::main]
+async fn run() -> anyhow::Result<()> {
     let end = Instant::now() + Duration::from_secs(3); // for connecting, too
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = timeout_at(end, tenure::Session::connect(endpoints)).await.context("etcd does not answer")??;

@@ -44,9 +44,13 @@ const TTL: Duration = Duration::from_secs(10);
 /// For `--replicas`, where somebody kills a replica and waits for the failover.
 const DEMO_TTL: Duration = Duration::from_secs(5);
 
-#[tokio::main]
-async fn main() -> anyhow::Result<()> {
+fn main() -> anyhow::Result<()> {
     let _log = log::init_log();
+    run()
+}
+
+#[tokio::main]
+async fn run() -> anyhow::Result<()> {
     let args: Vec<String> = env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--listen", address] => serve(address, None, TTL).await,

@@ -23,9 +23,9 @@ const ENDPOINTS: &str = "SERVICE_ENDPOINTS";
 /// The exit code of a service that has led. The test harness has others.
 const HAS_LED: i32 = 7;
 
-/// Logs so many lines, leads once, and ends.
+/// Logs so many lines, leads once, and ends while it holds a lock.
+#[tokio::main]
 async fn serve(endpoints: String, lines: usize) -> TestResult {
-    let _log = init_log();
     for _ in 0..lines {
         tracing::info!("a line");
     }
@@ -37,19 +37,24 @@ async fn serve(endpoints: String, lines: usize) -> TestResult {
         async move { stop.cancel() }
     };
     session.election("name").run("", shutdown, work).await?;
-    session.close().await?;
-    tracing::info!("the last line");
+    let guard = session.mutex("lock").lock().await?;
+    tokio::spawn(async move { guard.run(std::future::pending::<()>()).await });
     Ok(())
 }
 
 /// Runs the service until it ends. Returns its log, if `stdout` is piped.
-async fn run_service(lines: usize, stdout: impl Into<Stdio>) -> TestResult<String> {
-    if let Ok(endpoints) = env::var(ENDPOINTS) {
-        // The harness has needed a stdout that works.
-        rustix::stdio::dup2_stdout(io::stderr())?;
-        serve(endpoints, lines).await?;
-        process::exit(HAS_LED);
-    }
+fn run_service(lines: usize, stdout: impl Into<Stdio>) -> TestResult<String> {
+    let Ok(endpoints) = env::var(ENDPOINTS) else { return start_again(stdout.into()) };
+    // The harness has needed a stdout that works.
+    rustix::stdio::dup2_stdout(io::stderr())?;
+    let log = init_log();
+    serve(endpoints, lines)?;
+    drop(log);
+    process::exit(HAS_LED);
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn start_again(stdout: Stdio) -> TestResult<String> {
     let etcd = Etcd::start().await?;
     let mut service = Command::new(env::current_exe()?);
     service.args(["--nocapture", "--exact", thread::current().name().ok_or("the test has no name")?]);
@@ -61,21 +66,21 @@ async fn run_service(lines: usize, stdout: impl Into<Stdio>) -> TestResult<Strin
 }
 
 /// The lines fill the pipe, and then the queue. `WorkerGuard` prints to stdout if it is dropped then.
-#[tokio::test]
-async fn a_service_leads_and_ends_although_nobody_reads_its_log() -> TestResult {
+#[test]
+fn a_service_leads_and_ends_although_nobody_reads_its_log() -> TestResult {
     let (_unread, pipe) = io::pipe()?;
-    run_service(150_000, pipe).await.map(drop)
+    run_service(150_000, pipe).map(drop)
 }
 
-#[tokio::test]
-async fn a_service_leads_and_ends_on_a_full_disk() -> TestResult {
-    run_service(100, File::create("/dev/full")?).await.map(drop)
+#[test]
+fn a_service_leads_and_ends_on_a_full_disk() -> TestResult {
+    run_service(100, File::create("/dev/full")?).map(drop)
 }
 
-#[tokio::test]
-async fn the_last_lines_appear_at_a_normal_exit() -> TestResult {
-    let log = run_service(100, Stdio::piped()).await?;
+#[test]
+fn the_last_lines_appear_at_a_normal_exit() -> TestResult {
+    let log = run_service(100, Stdio::piped())?;
     assert_eq!(log.matches("a line").count(), 100);
-    assert!(log.contains("elected") && log.contains("the last line"), "{log}");
+    assert!(log.contains("elected") && log.contains("locks could not be released"), "{log}");
     Ok(())
 }
