@@ -15,3 +15,4 @@ pub(super) mod route_facts;
 pub(super) mod socket;
 pub(super) mod status_class;
 mod tcp_limits;
+pub(super) mod transfers;

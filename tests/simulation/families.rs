@@ -557,6 +557,16 @@ fn download() {
     });
 }
 
+/// If the renewals followed each move, they would wait behind the next download, and cause another move.
+#[test]
+fn steady_downloads() {
+    simulate(|plan| {
+        plan.replicas = 1;
+        on_a_follower(plan, &[Steady::Downloads(300_000)]).fault(ALL, LASTING_FAULT, Narrow(FromEtcd, 250));
+        plan.at_most(Dials, 4);
+    });
+}
+
 /// A value takes 3 s to upload, and is sent once.
 #[test]
 fn upload() {

@@ -22,7 +22,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt as _, OptionFuture, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::client::requests::Requests;
 use crate::clock::{Moment, nap};
@@ -35,7 +34,7 @@ use crate::session::lease::times;
 use crate::session::lease::{Lease, REASON_TIMEOUT};
 use crate::telemetry::hex;
 use crate::transport::warnings::RenewalFailure;
-use crate::transport::{FirstReply, Transport, patiently, with_first_reply};
+use crate::transport::{Transport, patiently, with_first_reply};
 use crate::{backoff, telemetry};
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use etcd_client::{Error, LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, ResponseHeader};
@@ -66,8 +65,8 @@ struct RenewalStream {
     last: Option<Moment>,
     /// When those were sent that have no reply.
     unanswered: VecDeque<Moment>,
-    /// Fires when the session leaves the connection. `None` once the stream is left behind.
-    link_left: Option<CancellationToken>,
+    /// Completes when the renewals have to follow a move. `None` once the stream is left behind.
+    moved: Option<BoxFuture<'static, ()>>,
 }
 
 impl RenewalStream {
@@ -175,23 +174,24 @@ impl Renewals<'_> {
         let mut client = self.requests.client.lease_client();
         let opening = with_first_reply(self.requests.budget.caller.repeats(client.keep_alive(self.lease.id)));
         let opening = patiently(times::patience(self.lease.ttl), self.core.recovery.over(), opening);
-        let ((renewals, replies), FirstReply { reply: first, link_left }) = match opening.await {
+        let ((renewals, replies), seen) = match opening.await {
             None => return StreamEnd::Broken { why: "no reply in time".to_owned(), renewed: false },
             Some((Err(error), _)) => return self.broken(error, false).await,
-            Some((Ok(stream), first)) => (stream, first),
+            Some((Ok(stream), seen)) => (stream, seen),
         };
+        let first = seen.reply;
         if let Some(first) = &first {
             self.hear(opened, first);
         }
         let last = first.map(|_| opened);
         let unanswered = VecDeque::new();
-        self.go_on(RenewalStream { renewals, replies, last, unanswered, link_left: Some(link_left) }).await
+        self.go_on(RenewalStream { renewals, replies, last, unanswered, moved: Some(seen.until_moved().boxed()) }).await
     }
 
     /// Renews over a stream that is open.
     async fn go_on(&self, mut stream: RenewalStream) -> StreamEnd {
         let Self { core, lease, .. } = self;
-        let is_left_behind = stream.link_left.is_none();
+        let is_left_behind = stream.moved.is_none();
         // Sessions that were opened in the same second, or lost their connections in it, renew at different times from
         // then on.
         let mut share = if is_left_behind { 1.0 } else { fastrand::f64() };
@@ -208,8 +208,8 @@ impl Renewals<'_> {
                             None => continue,
                         }
                     }
-                    Some(()) = OptionFuture::from(stream.link_left.as_ref().map(CancellationToken::cancelled)) => {
-                        stream.link_left = None;
+                    Some(()) = OptionFuture::from(stream.moved.as_mut()) => {
+                        stream.moved = None;
                         return StreamEnd::LeftBehind(stream.into());
                     }
                     // One more renewal would put a stream that is left behind ahead again.

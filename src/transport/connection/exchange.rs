@@ -136,7 +136,7 @@ impl Exchange {
         let was_upload = self.is_upload();
         self.length.fetch_add(data.len(), Relaxed);
         if self.is_upload() && !was_upload {
-            self.health.late_writes().begin_upload();
+            self.health.facts.transfers().begin_upload();
         }
         self.health.on_request(kind);
     }
@@ -179,7 +179,7 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         if self.is_upload() {
-            self.health.late_writes().end_upload(Instant::now());
+            self.health.facts.transfers().end_upload(Instant::now());
         }
     }
 }
@@ -213,7 +213,7 @@ impl Incoming {
     fn on_response(&mut self, data: &[u8]) {
         let kind = self.exchange.kind();
         if kind == RequestKind::Renewal && !self.has_begun {
-            first_reply::note(data, &self.exchange.health.left);
+            first_reply::note(data, &self.exchange.health);
         }
         if !self.has_begun
             && let Some(header) = header_of(data)
@@ -222,7 +222,7 @@ impl Incoming {
         }
         // A large reply or event comes in full frames.
         if data.len() >= SMALL_BYTES {
-            self.exchange.health.late_writes().on_download(Instant::now());
+            self.exchange.health.facts.transfers().on_download(Instant::now());
         }
         self.has_begun = true;
         self.exchange.health.on_response(kind, self.exchange.sent);

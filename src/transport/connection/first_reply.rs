@@ -2,10 +2,13 @@
 //! through this crate's own channel, the reply passes here, in the task that opens the stream.
 
 use std::cell::Cell;
+use std::future::pending;
+use std::sync::Arc;
 
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use prost::Message as _;
-use tokio_util::sync::CancellationToken;
+
+use crate::transport::failover::health::LinkHealth;
 
 tokio::task_local! {
     static FIRST_REPLY: Cell<FirstReply>;
@@ -15,8 +18,15 @@ tokio::task_local! {
 #[derive(Default)]
 pub(crate) struct FirstReply {
     pub(crate) reply: Option<PbLeaseKeepAliveResponse>,
-    /// Fires when new requests take another connection than this stream. On a client of the user's, it never does.
-    pub(crate) link_left: CancellationToken,
+    link: Option<Arc<LinkHealth>>,
+}
+
+impl FirstReply {
+    /// Completes when another stream has to follow the session to a new connection. On another channel, it never does.
+    pub(crate) async fn until_moved(self) {
+        let Some(link) = self.link else { return pending().await };
+        link.until_renewals_move().await;
+    }
 }
 
 /// Awaits `opening`, which opens a renewal stream. Also returns the first reply, if it was seen.
@@ -29,8 +39,8 @@ pub(crate) async fn with_first_reply<F: Future>(opening: F) -> (F::Output, First
 }
 
 /// Keeps the reply at the beginning of a response, if somebody waits for it.
-pub(crate) fn note(data: &[u8], link_left: &CancellationToken) {
-    let _ = FIRST_REPLY.try_with(|first| first.set(FirstReply { reply: decode(data), link_left: link_left.clone() }));
+pub(crate) fn note(data: &[u8], link: &Arc<LinkHealth>) {
+    let _ = FIRST_REPLY.try_with(|first| first.set(FirstReply { reply: decode(data), link: Some(link.clone()) }));
 }
 
 /// Returns the reply if it is complete.

@@ -2,17 +2,25 @@
 //! recover. Nothing that was shown is forgotten.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
 
 use super::recovery::Recoveries;
+use super::transfers::Transfers;
+use crate::sync::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct RouteFacts {
     is_spread: AtomicBool,
     has_etcd_answered: AtomicBool,
     pub(crate) recoveries: Recoveries,
+    transfers: Mutex<Transfers>,
 }
 
 impl RouteFacts {
+    pub(crate) fn transfers(&self) -> MutexGuard<'_, Transfers> {
+        lock(&self.transfers)
+    }
+
     pub(crate) fn note_spread(&self) {
         self.is_spread.store(true, Relaxed);
     }

@@ -79,7 +79,7 @@ impl Route {
             return None;
         }
         let link = timeout(COMPARISON_TIMEOUT, search(self, given, Some(old), Trouble::Slowness)).await.ok()?.ok()?;
-        let was_fair = !old.health.late_writes().has_transferred_since(begun);
+        let was_fair = self.facts.transfers().last(Instant::now()) < Some(begun);
         (was_fair && !link.health.has_same_member(&old.health)).then_some(link)
     }
 

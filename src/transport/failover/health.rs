@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use etcd_client::proto::PbResponseHeader;
 use tokio::sync::{Notify, watch};
@@ -19,6 +20,12 @@ use crate::transport::connection::route_facts::RouteFacts;
 use crate::transport::connection::status_class::StatusClass;
 use crate::transport::times::{HEAD_START, SILENCE_THRESHOLD};
 use crate::transport::warnings;
+
+/// A large value that has travelled so shortly before a move may have caused it.
+const RECENT_TRANSFER_THRESHOLD: Duration = Duration::from_secs(2);
+
+/// After such a move, the renewals follow when no large value has travelled for so long.
+const PAUSE_AFTER_TRANSFERS: Duration = Duration::from_secs(30);
 
 /// What is known of a connection from the messages that passed.
 #[derive(Debug, Default)]
@@ -77,7 +84,7 @@ impl LinkHealth {
 
     /// Notes whether the answer to a write that was `sent` then is late.
     pub(crate) fn time_write(&self, sent: Instant) {
-        let is_slow = self.late_writes().on_answer(sent, Instant::now());
+        let is_slow = lock(&self.late_writes).on_answer(sent, Instant::now(), &self.facts.transfers());
         if is_slow {
             self.slow.notify_waiters();
         }
@@ -189,6 +196,19 @@ impl LinkHealth {
         }
     }
 
+    /// Completes when the renewals on this connection are to follow the other requests. They do not follow large values:
+    /// they would be overdue behind each one, and each time the session would move again.
+    pub(crate) async fn until_renewals_move(&self) {
+        self.left.cancelled().await;
+        let last_transfer = |within| self.facts.transfers().last(Instant::now()).filter(|last| last.elapsed() < within);
+        if last_transfer(RECENT_TRANSFER_THRESHOLD).is_none() {
+            return;
+        }
+        while let Some(last) = last_transfer(PAUSE_AFTER_TRANSFERS) {
+            sleep_until(last + PAUSE_AFTER_TRANSFERS).await;
+        }
+    }
+
     /// Completes when the connection is fit again.
     pub(crate) async fn until_fit(&self) {
         self.until(|| self.is_fit()).await;
@@ -216,9 +236,5 @@ impl LinkHealth {
 
     pub(crate) fn unanswered(&self) -> MutexGuard<'_, Unanswered> {
         lock(&self.unanswered)
-    }
-
-    pub(crate) fn late_writes(&self) -> MutexGuard<'_, LateWrites> {
-        lock(&self.late_writes)
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! 1. A member is *slow* if a write is late that left after a late answer, and none was prompt in between. So one stall
 //!    does not count, however many writes it delays.
-//! 2. A write is not late if it has shared the connection with a large value. It would wait behind that value on any
+//! 2. A write is not late if it has shared the network with a large value. It would wait behind that value on any
 //!    member.
 //! 3. A pause follows each comparison and each move, or a session would go from member to member.
 //! 4. The pause doubles with each comparison that finds nobody better, because all of etcd may be overloaded.
@@ -12,6 +12,8 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::transport::connection::transfers::Transfers;
 
 /// A write that takes so long is late. A nearby etcd that is well needs some milliseconds.
 const LATE_WRITE_THRESHOLD: Duration = Duration::from_millis(250);
@@ -24,41 +26,20 @@ const LONGEST_COMPARISON_PAUSE: Duration = Duration::from_secs(240);
 pub(crate) struct LateWrites {
     /// When the first late answer came after the last prompt one.
     since: Option<Instant>,
-    /// How many large requests are on their way.
-    uploads: usize,
-    /// When a large request has last ended, or a part of a large reply has come.
-    last_transfer: Option<Instant>,
 }
 
 impl LateWrites {
     /// Notes the answer to a write that was `sent` then. Returns whether it shows a slow member.
-    pub(crate) fn on_answer(&mut self, sent: Instant, now: Instant) -> bool {
+    pub(crate) fn on_answer(&mut self, sent: Instant, now: Instant, transfers: &Transfers) -> bool {
         if now - sent < LATE_WRITE_THRESHOLD {
             self.since = None;
             return false;
         }
-        if self.has_transferred_since(sent) {
+        if transfers.last(now) >= Some(sent) {
             return false;
         }
         let since = *self.since.get_or_insert(now);
         since <= sent
-    }
-
-    pub(crate) fn begin_upload(&mut self) {
-        self.uploads += 1;
-    }
-
-    pub(crate) fn end_upload(&mut self, now: Instant) {
-        self.uploads -= 1;
-        self.last_transfer = Some(now);
-    }
-
-    pub(crate) fn on_download(&mut self, now: Instant) {
-        self.last_transfer = Some(now);
-    }
-
-    pub(crate) fn has_transferred_since(&self, since: Instant) -> bool {
-        self.uploads > 0 || self.last_transfer >= Some(since)
     }
 }
 
@@ -105,8 +86,9 @@ mod tests {
     }
 
     /// Each write lasts for a range of milliseconds.
-    fn show_slowness<const N: usize>(late: &mut LateWrites, writes: [Range<u64>; N]) -> [bool; N] {
-        writes.map(|write| late.on_answer(at(write.start), at(write.end)))
+    fn show_slowness<const N: usize>(transfers: &Transfers, writes: [Range<u64>; N]) -> [bool; N] {
+        let mut late = LateWrites::default();
+        writes.map(|write| late.on_answer(at(write.start), at(write.end), transfers))
     }
 
     /// Returns in which of these seconds a comparison begins, if the member is slow in all of them.
@@ -117,30 +99,30 @@ mod tests {
     #[test]
     fn one_stall_shows_no_slow_member_but_a_late_write_after_it_does() {
         let writes = [0..900, 100..900, 899..1_149, 900..1_150];
-        assert_eq!(show_slowness(&mut LateWrites::default(), writes), [false, false, false, true]);
+        assert_eq!(show_slowness(&Transfers::default(), writes), [false, false, false, true]);
     }
 
     #[test]
     fn a_prompt_write_clears_the_member() {
-        assert_eq!(show_slowness(&mut LateWrites::default(), [0..300, 300..549, 600..900]), [false; 3]);
+        assert_eq!(show_slowness(&Transfers::default(), [0..300, 300..549, 600..900]), [false; 3]);
     }
 
     #[test]
     fn writes_beside_an_upload_do_not_count() {
-        let mut late = LateWrites::default();
-        late.begin_upload();
-        late.begin_upload();
-        late.end_upload(at(0));
-        assert_eq!(show_slowness(&mut late, [1..300, 300..600]), [false; 2]);
-        late.end_upload(at(899));
-        assert_eq!(show_slowness(&mut late, [600..900, 900..1_200, 1_200..1_500]), [false, false, true]);
+        let mut transfers = Transfers::default();
+        transfers.begin_upload();
+        transfers.begin_upload();
+        transfers.end_upload(at(0));
+        assert_eq!(show_slowness(&transfers, [1..300, 300..600]), [false; 2]);
+        transfers.end_upload(at(899));
+        assert_eq!(show_slowness(&transfers, [600..900, 900..1_200, 1_200..1_500]), [false, false, true]);
     }
 
     #[test]
     fn a_write_behind_a_download_does_not_count() {
-        let mut late = LateWrites::default();
-        late.on_download(at(299));
-        assert_eq!(show_slowness(&mut late, [0..300, 300..600, 600..900]), [false, false, true]);
+        let mut transfers = Transfers::default();
+        transfers.on_download(at(299));
+        assert_eq!(show_slowness(&transfers, [0..300, 300..600, 600..900]), [false, false, true]);
     }
 
     #[test]
