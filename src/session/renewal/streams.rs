@@ -11,8 +11,9 @@
 //! 4. While an answer is missing, renewals follow each other faster. If that takes long, other streams ask elsewhere.
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is
 //!    needed.
-//! 6. The renewals follow the session to each new connection, because they are what notices a member that hangs. A
-//!    stream that is *left behind* goes on until another one is ahead of it.
+//! 6. The renewals follow the session to each new connection, because they are what notices a member that hangs. If
+//!    many sessions share a client, only a few follow. A stream that is *left behind* goes on until another one is ahead
+//!    of it.
 
 use std::collections::VecDeque;
 use std::future::pending;
