@@ -11,9 +11,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
+use super::slowness::continues_history;
 use crate::sync::lock;
 use crate::transport::connection::limits::LinkLimits;
-use crate::transport::connection::link::Link;
+use crate::transport::connection::link::{Link, unreachable};
 use crate::transport::connection::request_kind::RequestKind;
 use crate::transport::connection::status_class::StatusClass;
 use crate::transport::discovery::proof::ClusterIdentity;
@@ -91,8 +92,12 @@ impl<'a> Dials<'a> {
                 Trouble::Failure => old.health.unanswered().doubted(self.begun, Instant::now()),
                 Trouble::Slowness => vec![RequestKind::Write],
             };
+            let earlier = old.health.last_write();
             if !old.is_worse(&link, &doubted, HEAD_START).await? {
                 return Ok(old.clone());
+            }
+            if self.trouble == Trouble::Slowness && !continues_history(&earlier, &link.health.last_write()) {
+                return Err(unreachable("another etcd may answer there"));
             }
         } else {
             // A member that still fails what it has failed lately comes last, but it is better than none.

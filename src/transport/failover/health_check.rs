@@ -62,7 +62,7 @@ impl Link {
         let answer = answer.ok_or_else(|| unreachable("no answer"))?;
         match answer.map_err(status_of) {
             Ok(Some(header)) => {
-                self.health.read_header(&header.0);
+                self.health.read_header(kind, &header.0);
                 if kind == RequestKind::Write {
                     self.health.note_write(sent);
                 }

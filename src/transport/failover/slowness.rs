@@ -1,4 +1,4 @@
-//! When a member that answers is so slow that it is compared with another one. Pure functions of times.
+//! When a member that answers is so slow that it is compared with another one. Pure functions.
 //!
 //! Each release on a slow member delays all waiters of the lock, wherever they are connected.
 //!
@@ -8,9 +8,12 @@
 //!    member.
 //! 3. A pause follows each comparison and each move, or a session would go from member to member.
 //! 4. The pause doubles with each comparison that finds nobody better, because all of etcd may be overloaded.
+//! 5. The other member has to continue the history of the slow one, also at a given endpoint. The slow member still
+//!    serves, so another history is no restore. A move there would end all holds, and could give a lock two holders.
 
 use std::time::Duration;
 
+use etcd_client::proto::PbResponseHeader;
 use tokio::time::Instant;
 
 use crate::transport::connection::transfers::Transfers;
@@ -71,6 +74,12 @@ impl ComparisonPause {
         self.length = length;
         self.end = Some(now + length);
     }
+}
+
+/// Returns whether the reply to a write fits an `earlier` one, which had come before that write left. The cluster's id is
+/// not enough: a sole founder that has lost its data founds a cluster with the same id again.
+pub(crate) fn continues_history(earlier: &PbResponseHeader, later: &PbResponseHeader) -> bool {
+    later.cluster_id == earlier.cluster_id && later.raft_term == earlier.raft_term && later.revision >= earlier.revision
 }
 
 #[cfg(test)]

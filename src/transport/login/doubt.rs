@@ -109,6 +109,6 @@ async fn is_overtaken(link: &Link, links: &Links, sent: Instant) -> bool {
 /// Returns the Raft term. Each member answers an empty transaction by itself, and without a login.
 async fn probe(link: &Link) -> Option<u64> {
     let header = link.client(None).await.ok()?.txn(Txn::new()).await.ok()?.take_header()?;
-    link.health.read_header(&header.0);
+    link.health.read_header(RequestKind::Read, &header.0);
     Some(header.raft_term())
 }
