@@ -222,6 +222,29 @@ async fn an_observer_whose_streams_are_cut_again_and_again_stays_quick() -> Test
     Ok(session.close().await?)
 }
 
+/// If all renewals followed each GOAWAY, they would use up the requests of the next connection, without end.
+#[tokio::test]
+async fn many_sessions_of_one_client_do_not_go_from_goaway_to_goaway() -> TestResult {
+    const SESSIONS: u32 = 50;
+    if Nginx.is_missing() {
+        return Ok(());
+    }
+    let world = World::start().await?;
+    let location = format!("location / {{ grpc_pass grpc://{}; }}", world.etcd.endpoints()[0]);
+    let nginx = Nginx.start(&format!("server {{ listen {LISTEN} http2; keepalive_requests 40; {location} }}")).await?;
+    let client = tenure::connect_client(&nginx.endpoint, || Ok(tenure::connect_options())).await?;
+    let mut sessions = Vec::new();
+    for _ in 0..SESSIONS {
+        let session = Session::builder(client.clone()).ttl(LONG).patience(LONG).open().await?;
+        locks(&session, "name").await?;
+        sessions.push(session);
+        let streams = world.metric("grpc_server_started_total", "LeaseKeepAlive").await;
+        assert!(streams < f64::from(5 * SESSIONS), "{} sessions have opened {streams} renewal streams", sessions.len());
+    }
+    try_join_all(sessions.iter().map(Session::close)).await?;
+    Ok(())
+}
+
 /// Runs the configuration of the guide, with the addresses of a real cluster.
 async fn follows_the_guide(program: Program) -> TestResult {
     if program.is_missing() {

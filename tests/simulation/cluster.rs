@@ -79,6 +79,12 @@ pub(crate) enum Fault {
     Secretive,
     /// A proxy gives each request of a connection to any member.
     Spread,
+    /// A new connection allows so many streams at a time.
+    FewStreams(u32),
+    /// Its replies have the id of another cluster.
+    Foreign,
+    /// Its replies have the same id, but the revision of an empty store.
+    Refounded,
     /// Its connections are reset.
     Reset,
     /// A NAT forgets its connections: they carry nothing, for ever. New ones work.

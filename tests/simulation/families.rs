@@ -12,6 +12,7 @@ use crate::world::Millis;
 
 const ALL: &[usize] = &[0, 1, 2];
 const LAST: &[usize] = &[MEMBERS - 1];
+const OTHERS: &[usize] = &[0, 1];
 const FLEET: usize = 50;
 
 /// Longer than any time limit, and than two leases.
@@ -28,6 +29,10 @@ const IDLE_AFTER_SLOW_ANSWERS: Millis = 5_000;
 
 /// The same if the member still renews leases. A waiter notices that when its watch tests itself.
 const IDLE_BESIDE_SILENT_WATCH: Millis = 6_500;
+
+/// A session dials so soon after its last renewal if the member hangs: 1,667 ms until the next one, 500 ms for the answer,
+/// and 150 ms for a check.
+const SILENCE_UNTIL_DIAL: Millis = 2_350;
 
 fn one() -> [usize; 1] {
     [fastrand::usize(..MEMBERS)]
@@ -358,6 +363,58 @@ fn late_everywhere() {
     simulate(|plan| {
         on_a_follower(plan, &[Steady::Locks]).fault(ALL, LASTING_FAULT, lateness(400));
         plan.at_most(Moves, 0).at_most(Dials, 3 * 2);
+    });
+}
+
+/// One of the given endpoints has become another cluster. The sessions go to the third one.
+#[test]
+fn late_beside_another_cluster() {
+    simulate(|plan| {
+        plan.replicas = 6;
+        plan.round_trip = 2;
+        plan.at = 0;
+        plan.fault(OTHERS, 2_000, Blocked(ToEtcd));
+        on_a_follower(plan, &[Steady::Locks]).service.route = Route::AllMembers;
+        plan.fault(&[1], LASTING_FAULT, fastrand::choice([Foreign, Refounded]).unwrap());
+        plan.fault(LAST, LASTING_FAULT, lateness(400)).at_most(Moves, 6).at_most(SlowLocks, 6 * 2);
+    });
+}
+
+/// One replica has no streams of its own, and takes locks on a follower.
+fn alone_on_a_follower(plan: &mut Plan) -> &mut Plan {
+    plan.replicas = 1;
+    on_a_follower(plan, &[Steady::Locks]).service.load = Load::Idle;
+    plan
+}
+
+/// Thirty sessions share a client, which leaves a slow member. Further faults begin when the locks have ended.
+fn shared_client_moves(plan: &mut Plan) -> &mut Plan {
+    plan.service.sessions = 30;
+    alone_on_a_follower(plan).later(2_000).fault(LAST, 5_000, lateness(400)).at_most(SlowLocks, 2);
+    plan.later(fastrand::u64(17_000..20_000))
+}
+
+/// The renewals that have followed notice it for all, as soon as those of a single session do.
+#[test]
+fn shared_new_member_hangs() {
+    simulate(|plan| {
+        shared_client_moves(plan).fault(OTHERS, 12_000, Blocked(ToEtcd)).at_most(SilenceUntilDial, SILENCE_UNTIL_DIAL);
+    });
+}
+
+/// The renewals that have stayed find the new member before jeopardy.
+#[test]
+fn shared_old_member_hangs() {
+    simulate(|plan| _ = shared_client_moves(plan).fault(LAST, 12_000, Frozen).at_most(Moves, 1));
+}
+
+/// The sessions need 60 streams. If all renewals followed, they would fill each new connection.
+#[test]
+fn shared_full_connection() {
+    simulate(|plan| {
+        plan.service.sessions = 30;
+        alone_on_a_follower(plan).at = 0;
+        plan.fault(ALL, LASTING_FAULT, FewStreams(50)).at_most(Moves, 1).at_most(SlowLocks, 0);
     });
 }
 

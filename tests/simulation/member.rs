@@ -68,7 +68,9 @@ impl Line {
         self.load().await;
         self.spend(CONNECTION_COST).await;
         let mut server = http2::Builder::new(TokioExecutor::new());
-        server.auto_date_header(false).max_concurrent_streams(None).max_pending_accept_reset_streams(usize::MAX);
+        let limit = |fault: &Fault| if let Fault::FewStreams(most) = *fault { Some(most) } else { None };
+        server.max_concurrent_streams(look(|cluster| cluster.find(self.member, limit)));
+        server.auto_date_header(false).max_pending_accept_reset_streams(usize::MAX);
         let mut serving = pin!(server.serve_connection(TokioIo::new(io), service_fn(|request| self.respond(request))));
         tokio::select! {
             _ = &mut serving => return,
@@ -171,6 +173,12 @@ impl Line {
         let reply = change_header(reply, |header| {
             header.member_id = self.member as u64 + 1;
             header.raft_term = look(|cluster| cluster.term);
+            if self.has(&Fault::Foreign) {
+                header.cluster_id += 1;
+            }
+            if self.has(&Fault::Refounded) {
+                header.revision = 1;
+            }
         });
         let _ = replies.send(Ok(reply));
     }

@@ -28,6 +28,7 @@ pub(crate) fn address(replica: usize, member: usize) -> SocketAddr {
 
 pub(crate) fn dial(at: SocketAddr, user_timeout: Option<Duration>) -> BoxFuture<'static, io::Result<DuplexStream>> {
     let replica = usize::from(at.port() - 2_000);
+    crate::moves::note_dial(replica);
     let listening: Vec<_> = look(Cluster::all).filter(|member| listens(*member)).collect();
     let named = look(Cluster::all).find(|member| address(replica, *member) == at);
     let member = named.or_else(|| fastrand::choice(listening)).unwrap_or(0);

@@ -67,6 +67,8 @@ pub(crate) struct Service {
     pub(crate) route: Route,
     pub(crate) load: Load,
     pub(crate) steady: &'static [Steady],
+    /// How many sessions share the client of a replica. All but the first only keep their leases.
+    pub(crate) sessions: usize,
     pub(crate) has_password: bool,
     pub(crate) ttl: Millis,
     /// That of the lease which a replica keeps beside its session.
@@ -134,6 +136,7 @@ impl Plan {
             load: fastrand::choice([Load::Idle, Load::Streams, Load::Busy, Load::Busy]).unwrap(),
             has_password: fastrand::u8(..4) == 0,
             steady: &[],
+            sessions: 1,
             ttl: 10_000,
             user_ttl: 10_000,
             patience: None,

@@ -85,10 +85,14 @@ impl Replica {
         };
         peak(Figure::Open, now() - begun);
         SESSIONS.lock().unwrap().insert(self.index, (session.clone(), self.service.ttl));
+        let mut others = Vec::new();
+        for _ in 1..self.service.sessions {
+            others.push(Session::open(session.client()).await.unwrap());
+        }
         let steady = join_all(self.service.steady.iter().map(|steady| steady.run(&session, self.index)));
         let beside = async {
             tokio::join!(
-                self.watch_health(&session),
+                join_all(others.iter().chain([&session]).map(|session| self.watch_health(session))),
                 self.observe(&session),
                 self.lock(&session),
                 join(self.ask(&session), steady),
@@ -103,6 +107,9 @@ impl Replica {
         let (led, stopped) = tokio::join!(leading, stopped);
         if let Err(error) = led.and(session.close().await) {
             self.failed(Figure::GaveUp, &error);
+        }
+        for other in others {
+            other.close().await.unwrap();
         }
         SESSIONS.lock().unwrap().remove(&self.index);
         peak(Figure::Shutdown, now() - stopped);

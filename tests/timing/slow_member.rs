@@ -33,3 +33,24 @@ async fn a_session_leaves_a_slow_member_and_the_users_watch_goes_on_there() -> T
     assert!(members[..2] == [first; 2] && members[5] != first, "{members:?}");
     Ok(guard.unlock().await?)
 }
+
+#[tokio::test]
+#[ignore = "measures time"]
+async fn a_session_does_not_leave_a_slow_member_for_another_cluster() -> TestResult {
+    let _machine = whole_machine().await;
+    let (ours, theirs) = (World::start().await?, World::start().await?);
+    let (slow, foreign) = (ours.detour()?, theirs.detour()?);
+    foreign.link.set(Mode::Cut);
+    let session = secured::builder([&slow.endpoint, &foreign.endpoint]).patience(LONG).open().await?;
+    let guard = session.mutex("name").lock().await?;
+    let connections = foreign.connections();
+
+    foreign.link.set(Mode::Pass);
+    slow.link.set(Mode::LateAnswers(Duration::from_millis(300)));
+    for _ in 0..6 {
+        session.client().put("key", "", None).await?;
+    }
+    assert!(foreign.connections() > connections, "the session has not compared");
+    assert_eq!(theirs.keys("").await, [""; 0]);
+    Ok(guard.unlock().await?)
+}

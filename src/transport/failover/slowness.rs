@@ -142,6 +142,16 @@ mod tests {
     }
 
     #[test]
+    fn another_id_another_term_or_a_lower_revision_is_another_history() {
+        let earlier = PbResponseHeader { cluster_id: 1, member_id: 1, revision: 10, raft_term: 3 };
+        let continues = |cluster_id, revision, raft_term| {
+            continues_history(&earlier, &PbResponseHeader { cluster_id, member_id: 2, revision, raft_term })
+        };
+        assert_eq!([continues(1, 10, 3), continues(1, 11, 3)], [true; 2]);
+        assert_eq!([continues(2, 10, 3), continues(1, 9, 3), continues(1, 11, 2), continues(1, 11, 4)], [false; 4]);
+    }
+
+    #[test]
     fn the_shortest_pause_follows_any_move() {
         let mut pause = ComparisonPause::default();
         pause.on_move(at(0));
