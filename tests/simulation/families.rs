@@ -387,6 +387,58 @@ fn alone_on_a_follower(plan: &mut Plan) -> &mut Plan {
     plan
 }
 
+/// The leader shuts down after the move. Neither its successor nor an observer hears of that from the slow member.
+#[test]
+fn late_with_waiters() {
+    simulate(|plan| {
+        on_a_follower(plan, &[Steady::Locks]).fault(LAST, LASTING_FAULT, lateness(400));
+        plan.deploys_after = Some(6_000);
+        plan.at_most(Moves, 4).at_most(StrayEvents, 0);
+    });
+}
+
+/// A comparison finds nobody better.
+fn compares_in_vain(plan: &mut Plan) -> &mut Plan {
+    alone_on_a_follower(plan).fault(ALL, 3_000, Slow { least: 400, most: 400 })
+}
+
+/// The member hangs when the locks have ended, so no request begins the search.
+#[test]
+fn late_in_vain_then_frozen() {
+    simulate(|plan| {
+        compares_in_vain(plan).later(fastrand::u64(19_000..22_000)).fault(LAST, 10_000, Frozen);
+        plan.at_most(SilenceUntilDial, SILENCE_UNTIL_DIAL);
+    });
+}
+
+/// After the pause, only one member is late. Five locks can be slow the first time, and three the second time.
+#[test]
+fn late_in_vain_then_late() {
+    simulate(|plan| {
+        compares_in_vain(plan).later(63_000).fault(LAST, 12_000, lateness(400)).at_most(SlowLocks, 5 + 3);
+        plan.service.steady_until = plan.at + 12_000;
+    });
+}
+
+/// A stream that has sent more than 16 kB in small messages is no large value.
+#[test]
+fn late_with_an_old_stream() {
+    simulate(|plan| {
+        alone_on_a_follower(plan).service.steady = &[Steady::Locks, Steady::Observes];
+        plan.later(7_000).fault(LAST, 10_000, lateness(400)).at_most(SlowLocks, 3);
+    });
+}
+
+/// A large value 20 s ago has not caused the move, so the renewals follow at once.
+#[test]
+fn late_long_after_a_download() {
+    simulate(|plan| {
+        alone_on_a_follower(plan).service.load = Load::Download;
+        plan.later(19_000).fault(LAST, 10_000, lateness(400)).at_most(SlowLocks, 3).at_most(StrayRenewals, 0);
+        plan.service.steady_until = plan.at + 10_000;
+    });
+}
+
 /// Thirty sessions share a client, which leaves a slow member. Further faults begin when the locks have ended.
 fn shared_client_moves(plan: &mut Plan) -> &mut Plan {
     plan.service.sessions = 30;
@@ -959,6 +1011,24 @@ fn lost_leases() {
             Killed => crash(plan, ALL, lasts),
             fault => plan.fault(ALL, lasts, fault),
         };
+    });
+}
+
+/// A replica loses its lease, and leads again through a slow member. That ends its recovery: if the member then hangs,
+/// the new term survives.
+#[test]
+fn frozen_after_a_slow_recovery() {
+    simulate(|plan| {
+        plan.replicas = 1;
+        plan.service.route = Route::LastMember;
+        plan.service.load = Load::Busy;
+        plan.service.has_password = false;
+        plan.deploys_after = None;
+        let until_frozen = fastrand::u64(35_000..38_000);
+        plan.fault(OTHERS, until_frozen, Cut(0)).fault(LAST, 12_000, Killed);
+        plan.fault(LAST, until_frozen, Slow { least: 3_000, most: 3_000 });
+        plan.later(until_frozen).fault(LAST, 15_000, Frozen).at_most(SilenceUntilDial, SILENCE_UNTIL_DIAL);
+        plan.at_most(Jeopardy, 1).at_most(LeasesLost, 1).at_most(TermsLost, 1);
     });
 }
 

@@ -67,6 +67,8 @@ pub(crate) enum Figure {
     Moves,
     /// Renewals of a session on a connection that it has left more than a second ago.
     StrayRenewals,
+    /// Events for its waiters and observers on such a connection.
+    StrayEvents,
     /// The longest time from a renewal on the connection in use, or from the move there, until the next dial. It shows
     /// how soon a hang is noticed.
     SilenceUntilDial,

@@ -390,6 +390,8 @@ impl Line {
             self.until_well(Kind::Watch).await?;
             if response.events.is_empty() {
                 self.spend(1).await;
+            } else if response.events[0].kv.as_ref().unwrap().key != truth::WATCHED_KEY.as_bytes() {
+                moves::note_event(self);
             }
             self.reply(replies, &encode(&response));
         }

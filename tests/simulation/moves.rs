@@ -31,6 +31,12 @@ pub(crate) fn note_renewal(line: Line) {
     }
 }
 
+pub(crate) fn note_event(line: Line) {
+    if is_left(line) {
+        count(Figure::StrayEvents);
+    }
+}
+
 pub(crate) fn note_dial(replica: usize) {
     if let Some(heard) = LAST_HEARD.lock().unwrap().remove(&replica) {
         peak(Figure::SilenceUntilDial, now() - heard);

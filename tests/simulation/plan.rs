@@ -67,6 +67,8 @@ pub(crate) struct Service {
     pub(crate) route: Route,
     pub(crate) load: Load,
     pub(crate) steady: &'static [Steady],
+    /// When the steady requests end, which keeps a run short.
+    pub(crate) steady_until: Millis,
     /// How many sessions share the client of a replica. All but the first only keep their leases.
     pub(crate) sessions: usize,
     pub(crate) has_password: bool,
@@ -136,6 +138,7 @@ impl Plan {
             load: fastrand::choice([Load::Idle, Load::Streams, Load::Busy, Load::Busy]).unwrap(),
             has_password: fastrand::u8(..4) == 0,
             steady: &[],
+            steady_until: 20_000,
             sessions: 1,
             ttl: 10_000,
             user_ttl: 10_000,

@@ -89,7 +89,9 @@ impl Replica {
         for _ in 1..self.service.sessions {
             others.push(Session::open(session.client()).await.unwrap());
         }
-        let steady = join_all(self.service.steady.iter().map(|steady| steady.run(&session, self.index)));
+        let steady = join_all(
+            self.service.steady.iter().map(|steady| steady.run(&session, self.index, self.service.steady_until)),
+        );
         let beside = async {
             tokio::join!(
                 join_all(others.iter().chain([&session]).map(|session| self.watch_health(session))),

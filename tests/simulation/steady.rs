@@ -1,5 +1,6 @@
 //! Requests that follow each other closely, so that a session soon learns how fast its member is.
 
+use futures_util::StreamExt as _;
 use tenure::Session;
 
 use crate::figure::Figure;
@@ -8,9 +9,6 @@ use crate::world::{Millis, count, now, sleep, sleep_some, sleep_until, within};
 /// When the requests begin. All sessions know the members by then.
 pub(crate) const BEGIN: Millis = 3_000;
 
-/// When they end, which keeps a run short.
-const END: Millis = 20_000;
-
 /// What each replica does again and again, beside its load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Steady {
@@ -18,6 +16,8 @@ pub(crate) enum Steady {
     Locks,
     /// It writes, and does not wait for a slow answer.
     GivesUp,
+    /// It observes an election for a moment. Its long name adds 4 kB to what a watch stream has sent.
+    Observes,
     /// It writes so many bytes.
     Uploads(usize),
     /// It reads so many bytes.
@@ -25,16 +25,17 @@ pub(crate) enum Steady {
 }
 
 impl Steady {
-    pub(crate) async fn run(self, session: &Session, replica: usize) {
+    pub(crate) async fn run(self, session: &Session, replica: usize, end: Millis) {
         let mut client = session.client();
         if let Self::Downloads(bytes) = self {
             client.put("data", vec![0; bytes], None).await.unwrap();
         }
         sleep_until(BEGIN).await;
-        while now() < END {
+        while now() < end {
             match self {
                 Self::Locks => lock(session, replica).await,
                 Self::GivesUp => _ = tokio::join!(within(100, client.put("data", "given up", None)), sleep(100)),
+                Self::Observes => observe(session).await,
                 Self::Uploads(bytes) => _ = client.put("data", vec![0; bytes], None).await.unwrap(),
                 Self::Downloads(_) => _ = client.get("data", None).await.unwrap(),
             }
@@ -49,4 +50,9 @@ async fn lock(session: &Session, replica: usize) {
         count(Figure::SlowLocks);
     }
     sleep_some(0..=600).await;
+}
+
+async fn observe(session: &Session) {
+    let observations = session.election("n".repeat(2_000)).observe().await.unwrap();
+    within(200, observations.count()).await;
 }
