@@ -460,13 +460,36 @@ fn shared_old_member_hangs() {
     simulate(|plan| _ = shared_client_moves(plan).fault(LAST, 12_000, Frozen).at_most(Moves, 1));
 }
 
-/// The sessions need 60 streams. If all renewals followed, they would fill each new connection.
+/// The watches take 31 of 35 streams, so the client moves three times to find room for all renewals. If eight of these
+/// followed each move, they would fill each new connection.
 #[test]
 fn shared_full_connection() {
     simulate(|plan| {
         plan.service.sessions = 30;
         alone_on_a_follower(plan).at = 0;
-        plan.fault(ALL, LASTING_FAULT, FewStreams(50)).at_most(Moves, 1).at_most(SlowLocks, 0);
+        plan.fault(ALL, LASTING_FAULT, FewStreams(35)).at_most(Moves, 3);
+    });
+}
+
+/// The new member allows fewer streams than the sessions have had for long. The renewals that follow leave room there.
+#[test]
+fn shared_smaller_connection() {
+    simulate(|plan| {
+        plan.service.sessions = 30;
+        alone_on_a_follower(plan).later(32_000).fault(OTHERS, 8_000, FewStreams(50));
+        plan.fault(LAST, 8_000, lateness(400)).at_most(Moves, 1).at_most(SlowLocks, 3);
+        plan.service.steady_until = plan.at + 8_000;
+    });
+}
+
+/// A few sessions all take their renewals along, so that any of them can close.
+#[test]
+fn shared_by_a_few() {
+    simulate(|plan| {
+        plan.service.sessions = 8;
+        alone_on_a_follower(plan).later(30_000).fault(LAST, 8_000, lateness(400));
+        plan.at_most(SlowLocks, 3).at_most(StrayRenewals, 0);
+        plan.service.steady_until = plan.at + 8_000;
     });
 }
 
