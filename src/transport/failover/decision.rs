@@ -1,12 +1,12 @@
 //! What becomes of the link in use when its member fails, or is slow.
 //!
-//! 1. The link stays in use if its member serves the overdue kinds before another member does: it was only slow.
+//! 1. The link stays in use if its member serves the overdue kinds before another member does: the delay has passed.
 //! 2. If another member does clearly better, that one takes over the crate's requests and watches.
 //! 3. If nobody serves them, moving does not help. The link stays in use as long as its member answers anything.
 //! 4. The user's streams stay where they are. They end when their member is dead: it fails a check that the new one
 //!    passes. Otherwise the user would wait on a silent stream, and the leases that it renews would expire.
-//! 5. A member that is [slow](super::slowness) is compared with another one, while its link stays in use. It is left
-//!    only if that one writes promptly, and clearly sooner.
+//! 5. A member whose writes stay late is [slow](super::slowness). It is compared with another one, while its link stays
+//!    in use. It is left only if that one belongs to the same cluster, and writes promptly and clearly sooner.
 
 use std::sync::Arc;
 use std::time::Duration;
