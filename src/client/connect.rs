@@ -52,6 +52,9 @@ pub fn connect_options() -> ConnectOptions {
 /// for example to read certificates again: see
 /// [`SessionBuilder::connect_with_fn`](crate::SessionBuilder::connect_with_fn).
 ///
+/// With a password, begin with [`connect_options`]. The client needs its token refresh, because a token can expire
+/// after any move to another member.
+///
 /// # Examples
 ///
 /// ```
