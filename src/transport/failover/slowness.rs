@@ -80,7 +80,7 @@ impl ComparisonPause {
 /// Returns whether the reply to a write fits an `earlier` one, which had come before that write left. The cluster's id is
 /// not enough: a sole founder that has lost its data founds a cluster with the same id again.
 pub(crate) fn continues_history(earlier: &PbResponseHeader, later: &PbResponseHeader) -> bool {
-    later.cluster_id == earlier.cluster_id && later.raft_term == earlier.raft_term && later.revision >= earlier.revision
+    later.cluster_id == earlier.cluster_id && later.raft_term >= earlier.raft_term && later.revision >= earlier.revision
 }
 
 #[cfg(test)]
@@ -143,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn another_id_another_term_or_a_lower_revision_is_another_history() {
+    fn a_history_goes_on_after_an_election_but_never_back_or_under_another_id() {
         let earlier = PbResponseHeader { cluster_id: 1, member_id: 1, revision: 10, raft_term: 3 };
         let continues = |cluster_id, revision, raft_term| {
             continues_history(&earlier, &PbResponseHeader { cluster_id, member_id: 2, revision, raft_term })
         };
-        assert_eq!([continues(1, 10, 3), continues(1, 11, 3)], [true; 2]);
-        assert_eq!([continues(2, 10, 3), continues(1, 9, 3), continues(1, 11, 2), continues(1, 11, 4)], [false; 4]);
+        assert_eq!([continues(1, 10, 3), continues(1, 11, 3), continues(1, 10, 4)], [true; 3]);
+        assert_eq!([continues(2, 10, 3), continues(1, 9, 3), continues(1, 11, 2), continues(1, 9, 4)], [false; 4]);
     }
 
     #[test]
