@@ -21,7 +21,7 @@ use crate::transport::connection::transfers::Transfers;
 /// A write that takes so long is late. A nearby etcd that is well needs some milliseconds.
 const LATE_WRITE_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// For so long, a move counts as recent.
+/// The pause after a move. A renewal stream that is younger may have come with that move.
 pub(super) const SHORTEST_COMPARISON_PAUSE: Duration = Duration::from_secs(30);
 const LONGEST_COMPARISON_PAUSE: Duration = Duration::from_secs(240);
 
