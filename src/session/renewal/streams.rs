@@ -186,7 +186,8 @@ impl Renewals<'_> {
         }
         let last = first.map(|_| opened);
         let unanswered = VecDeque::new();
-        self.go_on(RenewalStream { renewals, replies, last, unanswered, moved: Some(seen.until_moved().boxed()) }).await
+        let moved = Some(seen.until_moved(self.lease.id).boxed());
+        self.go_on(RenewalStream { renewals, replies, last, unanswered, moved }).await
     }
 
     /// Renews over a stream that is open.

@@ -23,9 +23,9 @@ pub(crate) struct FirstReply {
 
 impl FirstReply {
     /// Completes when another stream has to follow the session to a new connection. On another channel, it never does.
-    pub(crate) async fn until_moved(self) {
+    pub(crate) async fn until_moved(self, lease: i64) {
         let Some(link) = self.link else { return pending().await };
-        link.until_renewals_move().await;
+        link.until_renewals_move(lease).await;
     }
 }
 
