@@ -2,6 +2,7 @@
 
 pub(super) mod decision;
 pub(super) mod dial;
+pub(super) mod followers;
 pub(super) mod health;
 pub(super) mod health_check;
 pub(super) mod search;

@@ -25,7 +25,7 @@ impl FirstReply {
     /// Completes when another stream has to follow the session to a new connection. On another channel, it never does.
     pub(crate) async fn until_moved(self, lease: i64) {
         let Some(link) = self.link else { return pending().await };
-        link.until_renewals_move(lease).await;
+        link.followers.until_renewals_move(lease, &link.facts).await;
     }
 }
 

@@ -74,7 +74,7 @@ impl Supervisor {
                 () = self.leave_if_slow(&tended) => {}
             }
         });
-        let leaves = link.health.left.clone().drop_guard();
+        let leaves = link.health.followers.left.clone().drop_guard();
         Found { link, _leaves: leaves.into(), _tending: AbortOnDropHandle::new(tending).into() }
     }
 
