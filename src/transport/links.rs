@@ -20,6 +20,7 @@ use super::connection::exchange::Exchange;
 use super::connection::link::{Link, unreachable};
 use super::connection::request_kind::RequestKind;
 use super::discovery::route::Route;
+use super::failover::followers::TermInUse;
 use super::login::disabled::TOKEN;
 use super::login::hanging::HangingToken;
 use super::times::RETRY_INTERVAL;
@@ -37,6 +38,8 @@ struct SharedLinks {
     route: Arc<Route>,
     current: Mutex<Option<Current>>,
     hanging_token: Arc<HangingToken>,
+    /// It is no part of the route: isolated renewals share that, and their link can stay in a past term.
+    term_in_use: Arc<Mutex<TermInUse>>,
     /// Connections end with the runtime in which they begin. Requests may come from others.
     runtime: Handle,
 }
@@ -82,6 +85,7 @@ impl Links {
             route,
             current: Mutex::default(),
             hanging_token: Arc::default(),
+            term_in_use: Arc::default(),
             runtime: Handle::current(),
         }))
     }
@@ -163,7 +167,7 @@ impl Links {
                 return Ok(refusal);
             }
             link.keep_token(head.headers.get(TOKEN));
-            let exchange = Exchange::new(link.health.clone(), head.uri.clone(), body);
+            let exchange = Exchange::new(link.health.clone(), self.0.term_in_use.clone(), head.uri.clone(), body);
             let outcome = tokio::select! {
                 biased;
                 outcome = exchange.send(&link, head.clone(), origin) => outcome,

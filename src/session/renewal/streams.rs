@@ -12,8 +12,8 @@
 //! 5. A stream ends when another one is ahead of it. One that could not be opened is tried again only while it is
 //!    needed.
 //! 6. The renewals follow the session to each new connection, because they are what notices a member that hangs. If
-//!    many sessions share a client, only a few follow. A stream that is *left behind* goes on until another one is ahead
-//!    of it.
+//!    many sessions share a client, only a few follow, unless the old member renews in a past term of Raft. A stream
+//!    that is *left behind* goes on until another one is ahead of it.
 
 use std::collections::VecDeque;
 use std::future::pending;

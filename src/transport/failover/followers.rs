@@ -1,7 +1,10 @@
 //! Which renewal streams follow the other requests to a new connection.
+//!
+//! 1. A few streams follow each move. The others stay, so that they do not fill the new connection.
+//! 2. Those follow, too, once their member renews in a term of Raft that is past. A leader whose disk hangs goes on
+//!    acknowledging renewals after it was replaced, while the new leader lets the leases expire.
 
 use std::collections::BTreeSet;
-use std::future::pending;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::slowness::SHORTEST_COMPARISON_PAUSE;
 use crate::sync::lock;
 use crate::transport::connection::route_facts::RouteFacts;
+use crate::transport::times::ELECTION_TIMEOUT;
 
 /// A large value that has travelled so shortly before a move may have caused it.
 const RECENT_TRANSFER_THRESHOLD: Duration = Duration::from_secs(2);
@@ -29,10 +33,17 @@ pub(crate) struct Followers {
     pub(crate) left: CancellationToken,
     /// The leases whose renewals have followed the other requests since then.
     leases: Mutex<BTreeSet<i64>>,
+    /// Since then, the member has renewed in a term that is past.
+    outdated: CancellationToken,
 }
 
+/// The term of Raft in the last renewal on the connection in use, and since when that has been the term. It is not the
+/// highest one, because a restore begins the terms anew.
+#[derive(Debug, Default)]
+pub(crate) struct TermInUse(Option<(u64, Instant)>);
+
 impl Followers {
-    /// Completes when a stream that renews `lease` here is to follow the other requests. Only the first few do.
+    /// Completes when a stream that renews `lease` here is to follow the other requests.
     ///
     /// Streams that were opened shortly before the move may have filled this connection, and would fill the next one,
     /// too. So such a stream follows only if no other session has.
@@ -43,7 +54,16 @@ impl Followers {
         until_transfers_end(facts).await;
         let follows = self.try_follow(lease, most);
         if !follows {
-            pending().await
+            self.outdated.cancelled().await;
+        }
+    }
+
+    /// Notes the `term` in the reply to a renewal on this connection.
+    pub(crate) fn note_term(&self, term: u64, in_use: &mut TermInUse) {
+        if !self.left.is_cancelled() {
+            in_use.note(term, Instant::now());
+        } else if in_use.has_superseded(term, Instant::now()) {
+            self.outdated.cancel();
         }
     }
 
@@ -55,6 +75,20 @@ impl Followers {
             followers.insert(lease);
         }
         followers.contains(&lease)
+    }
+}
+
+impl TermInUse {
+    fn note(&mut self, term: u64, now: Instant) {
+        if self.0.is_none_or(|(known, _)| known != term) {
+            self.0 = Some((term, now));
+        }
+    }
+
+    /// Returns whether `term` is past. etcd fills a reply's header before it renews, so a renewal that has waited for
+    /// an election shows the old term on a healthy member, too.
+    fn has_superseded(&self, term: u64, now: Instant) -> bool {
+        self.0.is_some_and(|(known, since)| term < known && since + ELECTION_TIMEOUT < now)
     }
 }
 
