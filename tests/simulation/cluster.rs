@@ -85,6 +85,8 @@ pub(crate) enum Fault {
     Foreign,
     /// Its replies have the same id, but the revision of an empty store.
     Refounded,
+    /// Its replies have this term of Raft. The true one begins at 1.
+    Term(u64),
     /// Its connections are reset.
     Reset,
     /// A NAT forgets its connections: they carry nothing, for ever. New ones work.

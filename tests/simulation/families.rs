@@ -493,6 +493,46 @@ fn shared_by_a_few() {
     });
 }
 
+/// The client leaves a member that goes on renewing in a past term. The new term counts after 2 s, so each of the 29
+/// streams that have stayed has two stray renewals at most.
+#[test]
+fn shared_past_term() {
+    simulate(|plan| {
+        plan.service.sessions = 30;
+        alone_on_a_follower(plan).later(2_000).fault(LAST, 5_000, lateness(400));
+        plan.fault(OTHERS, LASTING_FAULT, Term(2)).at_most(Moves, 1).at_most(StrayRenewals, 29 * 2);
+    });
+}
+
+/// Renewals that have waited for an election show the term before it. Their streams stay where they are.
+#[test]
+fn shared_ordinary_election() {
+    simulate(|plan| {
+        shared_client_moves(plan).fault(OTHERS, 10_000, Term(2)).later(1_900).fault(LAST, 12_000, Term(2));
+        plan.at_most(Moves, 1).at_most(RenewalStreams, 30 + 1);
+    });
+}
+
+/// After a restore, the term goes back. The one before the restore does not make all streams follow the next move.
+#[test]
+fn shared_term_goes_back() {
+    simulate(|plan| {
+        shared_client_moves(plan).at = 0;
+        plan.fault(ALL, steady::BEGIN, Term(9)).at_most(Moves, 1).at_most(RenewalStreams, 30 + 1);
+    });
+}
+
+/// A higher term, as of another cluster, makes more streams follow than a connection allows. They find room, and stay.
+#[test]
+fn shared_higher_term_and_few_streams() {
+    simulate(|plan| {
+        plan.service.sessions = 30;
+        alone_on_a_follower(plan).later(2_000).fault(LAST, 5_000, lateness(400));
+        plan.fault(OTHERS, 60_000, Term(9)).fault(ALL, 60_000, FewStreams(50)).at_most(Moves, 3);
+        plan.service.steady_until = plan.at + 30_000;
+    });
+}
+
 /// Writes wait 320 ms behind the user's values. A new connection would look better.
 fn behind_values<'a>(plan: &'a mut Plan, direction: Direction, steady: &'static [Steady]) -> &'a mut Plan {
     plan.replicas = 1;

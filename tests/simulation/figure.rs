@@ -73,6 +73,8 @@ pub(crate) enum Figure {
     /// how soon a hang is noticed.
     SilenceUntilDial,
     Requests,
+    /// Health checks count, too.
+    RenewalStreams,
     /// Reads and writes that only check a member.
     Checks,
     Logins,

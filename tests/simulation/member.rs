@@ -146,6 +146,7 @@ impl Line {
             if method == "Watch" {
                 return self.watch(&path, messages, replies).await;
             }
+            count(Figure::RenewalStreams);
             loop {
                 let renewal = messages.next().await?;
                 self.spend(1).await;
@@ -172,7 +173,8 @@ impl Line {
     fn reply(self, replies: &Replies, reply: &Bytes) {
         let reply = change_header(reply, |header| {
             header.member_id = self.member as u64 + 1;
-            header.raft_term = look(|cluster| cluster.term);
+            let term = |fault: &Fault| if let Fault::Term(term) = *fault { Some(term) } else { None };
+            header.raft_term = look(|cluster| cluster.find(self.member, term).unwrap_or(cluster.term));
             if self.has(&Fault::Foreign) {
                 header.cluster_id += 1;
             }

@@ -14,6 +14,7 @@ mod hanging;
 mod large_fleet;
 mod latency;
 mod opening;
+mod replaced_leader;
 mod rewind;
 mod slow_member;
 mod stall;
