@@ -7,6 +7,7 @@ pub(crate) mod command;
 pub(crate) mod etcdctl;
 pub(crate) mod grpc_proxy;
 pub(crate) mod log;
+pub(crate) mod member;
 pub(crate) mod mesh;
 #[path = "../../src/testing/port.rs"]
 pub(crate) mod port;

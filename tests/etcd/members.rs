@@ -1,117 +1,13 @@
 //! The addresses that a client uses. It follows a cluster that moves member by member. It never goes to another store,
 //! or round a tunnel.
 
-use std::process::{Child, Command, Stdio};
-
+use crate::common::member::Member;
 use crate::common::port::Port;
 use crate::common::proxy::{self, Link, Mode};
-use crate::common::{LONG, TestResult, get, soon, tools, until};
-use tempfile::TempDir;
-use tenure::etcd_client::{Client, ConnectOptions, MemberAddOptions};
+use crate::common::{LONG, TestResult, get, soon, until};
+use tenure::etcd_client::MemberAddOptions;
 use tenure::{Session, SessionBuilder, connect_client};
 use tokio_util::task::AbortOnDropHandle;
-
-/// A server of its own, which becomes a member.
-struct Member {
-    etcd: Child,
-    address: String,
-    peer: String,
-    _dir: TempDir,
-    _ports: [Port; 2],
-}
-
-/// The port.
-fn name_of(peer: &str) -> &str {
-    peer.rsplit(':').next().unwrap_or_default()
-}
-
-fn entry(peer: &str) -> String {
-    format!("{}={peer}", name_of(peer))
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.etcd.kill();
-        let _ = self.etcd.wait();
-    }
-}
-
-impl Member {
-    /// The only member of a new cluster.
-    async fn first() -> TestResult<Self> {
-        Self::spawn(Port::reserve()?, &[], &[])?.listens().await
-    }
-
-    /// The same, with these flags in place of the usual ones.
-    async fn first_with(flags: &[&str]) -> TestResult<Self> {
-        Self::spawn(Port::reserve()?, &[], flags)?.listens().await
-    }
-
-    /// Another member of the cluster to which `client` belongs.
-    async fn join(client: &mut Client, others: &[&Self], options: MemberAddOptions) -> TestResult<Self> {
-        let port = Port::reserve()?;
-        let peer = format!("http://{}", port.address);
-        // Before it has two members that know each other, etcd may call the cluster unhealthy.
-        until("the member is added", async || {
-            client.clone().member_add([peer.as_str()], Some(options.clone())).await.is_ok()
-        })
-        .await;
-        Self::spawn(port, others, &["--initial-cluster-state=existing"])?.listens().await
-    }
-
-    fn spawn(for_peers: Port, others: &[&Self], flags: &[&str]) -> TestResult<Self> {
-        let (dir, for_clients) = (tempfile::tempdir()?, Port::reserve()?);
-        let (address, peer) = (for_clients.address.to_string(), &*format!("http://{}", for_peers.address));
-        let cluster: Vec<_> = others.iter().map(|other| &*other.peer).chain([peer]).map(entry).collect();
-        let url = format!("http://{address}");
-        let mut command = Command::new(tools::etcd());
-        command.current_dir(dir.path()).args([
-            "--name",
-            name_of(peer),
-            "--data-dir=data",
-            "--initial-cluster",
-            &cluster.join(","),
-        ]);
-        command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer]);
-        command.args(["--initial-advertise-peer-urls", peer]).args(flags);
-        let etcd = command.args(tools::QUICK).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir, _ports: [for_clients, for_peers] })
-    }
-
-    /// Returns the member when it listens.
-    async fn listens(mut self) -> TestResult<Self> {
-        while self.etcd.try_wait()?.is_none() {
-            if tokio::net::TcpStream::connect(&self.address).await.is_ok() {
-                return Ok(self);
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-        Err("etcd does not start".into())
-    }
-
-    async fn client(&self, options: ConnectOptions) -> TestResult<Client> {
-        Ok(Client::connect([&self.address], Some(options)).await?)
-    }
-
-    /// Waits until this member has told the members of its cluster so often.
-    async fn has_told(&self, times: u32) {
-        let told = async || {
-            let metrics = get(&self.address, "/metrics").await.ok()?;
-            let series = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"MemberList\"";
-            metrics.lines().find(|line| line.starts_with(series))?.rsplit(' ').next()?.parse::<u32>().ok()
-        };
-        until("the client knows the members", async || told().await >= Some(times)).await;
-    }
-
-    /// Removes this member from the cluster to which `client` belongs.
-    async fn leave(self, client: &Client) -> TestResult {
-        let members = client.clone().member_list().await?;
-        let is_this = |member: &&etcd_client::Member| member.peer_urls() == [self.peer.clone()];
-        let id = members.members().iter().find(is_this).ok_or("it is a member")?.id();
-        until("the member is removed", async || client.clone().member_remove(id).await.is_ok()).await;
-        Ok(())
-    }
-}
 
 /// The session knows the first address only, at which nobody is any more in the end.
 async fn moves(authentication: Authentication) -> TestResult {
