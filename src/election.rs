@@ -38,7 +38,8 @@ use etcd_client::KeyValue;
 ///
 /// The candidate that has stood longest leads. After a rolling restart, the replica that restarted first therefore
 /// leads all elections of a service. To spread several such tasks over the replicas, use
-/// [`Partitions`](crate::Partitions) with one partition for each task.
+/// [`Partitions`](crate::Partitions) with one partition for each task. In a running service, that takes
+/// [two deployments](crate::guide::changing#from-elections-to-partitions).
 ///
 /// Go's `concurrency.Election` and `etcdctl elect` can take part in the same election.
 ///

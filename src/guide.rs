@@ -10,7 +10,7 @@ macro_rules! pages {
 }
 
 pages!(choosing, locks, elections, leases, fencing, mistakes);
-pages!(jobs, partitions, errors, outages, testing, migrating, direct, connecting, observability, keys);
+pages!(jobs, partitions, errors, outages, testing, migrating, changing, direct, connecting, observability, keys);
 
 // These paths were released, so links to them must lead on.
 

@@ -96,7 +96,12 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
         let rust = languages.iter().any(|language| language.starts_with("rust"));
         assert!(!rust || compiled.contains(&format!("include_str!(\"../{path}\")")), "nothing compiles {path}");
     }
-    let tests = ["tests/command/guide.rs", "tests/command/log_recipe.rs", "tests/blocks/tests/guide.rs"];
+    let tests = [
+        "tests/changes/versions.rs",
+        "tests/command/guide.rs",
+        "tests/command/log_recipe.rs",
+        "tests/blocks/tests/guide.rs",
+    ];
     let tests = tests.map(|path| Page::read(path).text).concat();
     for page in Page::all("docs/guide") {
         let name = page.path.file_stem().ok_or("no name")?.display();

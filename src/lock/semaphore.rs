@@ -17,7 +17,7 @@ use crate::session::Session;
 ///
 /// All users of a name must give the same number of permits, otherwise they get [`Error::CapacityMismatch`]. When
 /// nobody uses the semaphore, you can change the number; for a busy one, see
-/// [the guide](crate::guide::locks#changing-the-number-of-permits). Another kind of lock cannot use the name at the
+/// [the guide](crate::guide::changing#permits-and-pools). Another kind of lock cannot use the name at the
 /// same time: that is [`Error::KindMismatch`]. If `etcdctl lock` or an election uses it, its keys count as all permits.
 ///
 /// If this process crashes or loses its connection, its permits are free after the session's

@@ -310,7 +310,7 @@ async fn a_partition_saves_its_batch_at_shutdown() -> Result<()> {
 #[tokio::test]
 async fn a_migration_gives_the_old_lock_back() -> Result<()> {
     let (_etcd, session) = start().await?;
-    block!(migrating, 1);
+    block!(changing, 2);
     assert_eq!(value(&session, "owners/7").await?, "");
     Ok(())
 }

@@ -48,8 +48,18 @@ impl Snapshot {
         Ok(Self { file, members })
     }
 
+    /// Returns the same data, for the members of another cluster.
+    pub(crate) async fn moved_to(self, etcd: &Etcd) -> TestResult<Self> {
+        Ok(Self { file: self.file, ..Self::save(etcd).await? })
+    }
+
     /// Kills all members and starts them with what was stored then.
     pub(crate) async fn restore(&self, etcd: &Etcd, cluster: Cluster) -> TestResult {
+        self.restore_with(etcd, cluster, &[]).await
+    }
+
+    /// The same with further flags for `snapshot restore`.
+    pub(crate) async fn restore_with(&self, etcd: &Etcd, cluster: Cluster, flags: &[&str]) -> TestResult {
         let token = etcd.dir().file_name().expect("it has a name").to_string_lossy().into_owned();
         let token = if cluster == Cluster::Same { token } else { format!("{token}-{}", fastrand::u64(..)) };
         let all: Vec<_> = self.members.iter().map(|(name, peer)| format!("{name}={peer}")).collect();
@@ -61,7 +71,11 @@ impl Snapshot {
                 .chain(["--name", name, "--initial-advertise-peer-urls", peer].map(str::to_owned))
                 .chain(["--initial-cluster", &all.join(","), "--initial-cluster-token", &token].map(str::to_owned));
             let restore: Vec<_> = restore.collect();
-            run(&tools::etcdutl(), &restore.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+            run(
+                &tools::etcdutl(),
+                &restore.iter().map(String::as_str).chain(flags.iter().copied()).collect::<Vec<_>>(),
+            )
+            .await?;
         }
         start(etcd).await
     }
