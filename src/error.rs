@@ -65,7 +65,8 @@ pub enum Error {
         reason: String,
     },
 
-    /// Another kind of lock uses the name. Semaphores cannot share a name with other locks.
+    /// Another kind of lock uses the name. For example, a semaphore cannot share a name with a mutex.
+    /// [Not every mix is refused](crate::guide::mistakes#one-name-has-two-purposes).
     KindMismatch {
         /// The kind that uses the name, such as `semaphore`.
         stored: &'static str,

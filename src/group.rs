@@ -24,8 +24,8 @@ use etcd_client::KeyValue;
 /// Everybody who joined under the same name, such as the replicas of a service or the workers of a pool.
 ///
 /// If a member's process ends without leaving, the member disappears after the session's TTL. A session can join
-/// several times; each time counts as another member. You cannot use the name of a group for a lock while the group has
-/// members.
+/// several times; each time counts as another member. Give a group
+/// [a name that no lock has](crate::guide::mistakes#one-name-has-two-purposes).
 ///
 /// # Examples
 ///

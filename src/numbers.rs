@@ -86,6 +86,7 @@ impl NumberPool {
     }
 
     /// Takes a free number. If there is none, waits for one, after everybody who asked earlier.
+    /// It also waits while [a lock or a leader has the pool's name](crate::guide::mistakes#one-name-has-two-purposes).
     ///
     /// A free number costs one read and one transaction, unless another caller takes it in the same moment.
     ///

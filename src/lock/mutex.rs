@@ -54,8 +54,9 @@ impl Session {
     /// empty, contain a NUL or begin with `~`. etcd's `--max-request-bytes` limits its length, by default to about
     /// 200 kB.
     ///
-    /// Use each name for one purpose. A mutex, an election, a group and a job with the same name share one queue, and
-    /// wait for each other. So a leader that locks a mutex with the name of its election waits for ever.
+    /// Use each name for one purpose. A mutex, an election and a job with the same name wait for each other. So a
+    /// leader that locks a mutex with the name of its election waits for ever.
+    /// [Other kinds may neither wait nor be refused](crate::guide::mistakes#one-name-has-two-purposes).
     pub fn mutex(&self, name: impl AsRef<str>) -> Mutex {
         Mutex { queue: QueueHandle::new(self, name.as_ref()) }
     }

@@ -17,8 +17,11 @@ use crate::session::Session;
 ///
 /// All users of a name must give the same number of permits, otherwise they get [`Error::CapacityMismatch`]. When
 /// nobody uses the semaphore, you can change the number; for a busy one, see
-/// [the guide](crate::guide::changing#permits-and-pools). Another kind of lock cannot use the name at the
-/// same time: that is [`Error::KindMismatch`]. If `etcdctl lock` or an election uses it, its keys count as all permits.
+/// [the guide](crate::guide::changing#permits-and-pools).
+///
+/// A mutex, a read-write lock or a job cannot use the name at the same time: that is [`Error::KindMismatch`]. If
+/// `etcdctl lock` or an election uses it, its keys count as all permits.
+/// [Pools, groups and partitions can work beside it](crate::guide::mistakes#one-name-has-two-purposes).
 ///
 /// If this process crashes or loses its connection, its permits are free after the session's
 /// [TTL](crate::SessionBuilder::ttl). A [`lease_dir`](crate::SessionBuilder::lease_dir) shortens that wait after a
@@ -84,7 +87,8 @@ impl Semaphore {
     /// # Errors
     ///
     /// [`Error::CapacityMismatch`] if the semaphore is in use with another number of permits. [`Error::KindMismatch`]
-    /// if another kind of lock uses the name. [`Error::InvalidOption`] if the semaphore has no permits.
+    /// if [another kind of lock](crate::guide::mistakes#one-name-has-two-purposes) uses the name.
+    /// [`Error::InvalidOption`] if the semaphore has no permits.
     /// [`Error::Closed`] if the session is closed first. [`Error::InvalidName`]. [`Error::Etcd`] if etcd refuses, for
     /// example because of a missing permission.
     ///
