@@ -44,7 +44,7 @@ const DEFAULT_KEEP: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// For a job that is due at certain times, every replica [runs](Schedule::run) the same [`Schedule`]. If you name the
 /// slots yourself, every replica calls [`try_run`](Self::try_run) with the same slot. One of them runs the work. The
 /// others wait until it has ended, and run the work themselves if it failed, or if its replica crashed.
-/// [The guide](crate::guide::jobs) has the rules.
+/// With [`at_most_once`](Self::at_most_once), they do neither. [The guide](crate::guide::jobs) has the rules.
 ///
 /// The job is locked by the [`Mutex`] of the same name while it runs: no two slots of a job run at once, `tenure show`
 /// tells which replica runs it, and if you lock that mutex yourself, the job does not run.
@@ -101,6 +101,11 @@ impl Session {
 impl Once {
     /// Uses a slot up as soon as its work begins. By default another replica repeats work that failed, and work whose
     /// replica crashed. With this, nobody does.
+    ///
+    /// **Later callers return at once, while the work still runs.** To wait for its end, then lock the [`Mutex`] with
+    /// the job's name. That does not tell whether the work has succeeded.
+    ///
+    /// [`keep`](Self::keep) counts from the start of the work, so it must be longer than a run.
     pub fn at_most_once(mut self) -> Self {
         self.counts = Counts::FromStart;
         self
@@ -108,6 +113,7 @@ impl Once {
 
     /// Remembers each slot for this long: 7 days by default. A slot that is asked for again later than that runs again.
     /// In a [schedule](Self::every), this time begins when the next slot is due, and the default is one hour.
+    /// With [`at_most_once`](Self::at_most_once), it must be longer than a run.
     ///
     /// A slot costs etcd one small key and one lease for this time. After a restart of etcd,
     /// [the clocks decide](crate::guide::jobs#how-long-a-slot-is-remembered).
@@ -131,7 +137,8 @@ impl Once {
     }
 
     /// Runs `work` unless it has run for this slot already, here or in another replica. Waits while another replica is
-    /// at the job. `None` means that the work has run before.
+    /// at the job. `None` means that the work has run before. With [`at_most_once`](Self::at_most_once), it means only
+    /// that the work has begun: the call does not wait for its end.
     ///
     /// If the work returns an `Err`, the slot is left to another replica, or to the next call. The job's
     /// [status](crate::Viewer::job) then names only the type of the error. For its text, use [`claim`](Self::claim) and
@@ -206,7 +213,7 @@ impl Once {
     }
 
     /// Locks the job for a slot that has not run yet: for work that needs the guard. `None` means that the slot has run
-    /// before.
+    /// before, or with [`at_most_once`](Self::at_most_once) that it has begun.
     ///
     /// # Errors
     ///
@@ -226,6 +233,8 @@ impl Once {
     }
 
     /// Forgets that a slot has run, and its tries, so that the next call runs it again. Returns whether it had run.
+    ///
+    /// A running schedule does not return to that slot. Pass its [id](Slot::id) to [`try_run`](Self::try_run).
     ///
     /// # Errors
     ///

@@ -149,6 +149,9 @@ impl Once {
     /// for the last slot that was missed, let the times begin in the past. The last of all is made up for within 7
     /// days.
     ///
+    /// **The last time is remembered for only 7 days**, plus [`keep`](Self::keep). So if you add times later, remove
+    /// those that have run. Otherwise the last of them can run again.
+    ///
     /// If the clock jumps forward and back again, this replica does not return to the times that it has passed.
     ///
     /// # Errors

@@ -130,6 +130,9 @@ pub(crate) enum Action {
     /// ended, and return 0 without running it. If CMD fails, is told to end, or its machine crashes, the next one runs
     /// it.
     ///
+    /// With --at-most-once, later callers return 0 at once, while CMD still runs. So in `tenure once ... && ./serve`,
+    /// the server does not wait for CMD. To wait, run `tenure lock JOB -- true` in between.
+    ///
     /// With --every it needs no cron, and runs until a signal ends it. It makes up for the last slot that was missed,
     /// so a new job runs at once. All machines together try a slot five times.
     ///
@@ -361,10 +364,15 @@ pub(crate) struct Once {
     /// Stay, and run CMD once in each period of this length: 1h is every full hour, 1d midnight in UTC.
     #[arg(long, value_name = "DURATION", conflicts_with_all = ["slot", "again", "now", "timeout"], value_parser = duration)]
     pub(crate) every: Option<Duration>,
-    /// Run the slot even if it has run before.
+    /// Forget that the slot has run, and then run it.
+    ///
+    /// If another machine finishes the slot meanwhile, this one skips it. If this one gives up, the slot stays
+    /// forgotten.
     #[arg(long)]
     pub(crate) again: bool,
     /// If CMD fails or its machine crashes, do not run it again elsewhere.
+    ///
+    /// Later callers do not wait for CMD. --keep counts from the start of CMD, and must be longer than a run.
     #[arg(long)]
     pub(crate) at_most_once: bool,
     /// Remember for this long that the slot has run. With --every: beyond its period, and 1h by default.
