@@ -115,8 +115,11 @@ pub(crate) enum Action {
     /// half a second before it. So they have ended before the next holder starts. This also holds if `tenure` itself is
     /// killed or stopped: a second process watches over them, and on Linux the kernel kills CMD with its parent.
     ///
-    /// Three cases are out of reach: daemons, processes of another user unless `tenure` runs as root, and a machine
-    /// that was suspended. Use TENURE_TOKEN to detect their late writes.
+    /// If both `tenure` processes get SIGKILL, as from `kill -9 $(pidof tenure)`, the children of CMD go on. So does
+    /// work that a server does for CMD, as behind `ssh`: run `tenure` where the work runs.
+    ///
+    /// Also out of reach are daemons, processes of another user unless `tenure` runs as root, and a machine that was
+    /// suspended. In all these cases, use TENURE_TOKEN to detect late writes.
     #[command(after_help = LOCK_EXAMPLES, after_long_help = LOCK_EXAMPLES)]
     Lock(Lock),
     /// Lead an election while a command runs, or until Ctrl-C
