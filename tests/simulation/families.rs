@@ -34,6 +34,10 @@ const IDLE_BESIDE_SILENT_WATCH: Millis = 6_500;
 /// and 150 ms for a check.
 const SILENCE_UNTIL_DIAL: Millis = 2_350;
 
+/// The renewal streams of thirty sessions, one that follows a move, and a health check if its session closes before the
+/// answer to a renewal.
+const STREAMS_WITH_ONE_FOLLOWER: u64 = 30 + 1 + 1;
+
 fn one() -> [usize; 1] {
     [fastrand::usize(..MEMBERS)]
 }
@@ -501,6 +505,8 @@ fn shared_past_term() {
         plan.service.sessions = 30;
         alone_on_a_follower(plan).later(2_000).fault(LAST, 5_000, lateness(400));
         plan.fault(OTHERS, LASTING_FAULT, Term(2)).at_most(Moves, 1).at_most(StrayRenewals, 29 * 2);
+        // On a paused clock, the old and the new stream of a lease can renew in the same instant. Then both go on.
+        plan.with_bad_luck(StrayRenewals, 29 * 4);
     });
 }
 
@@ -509,7 +515,7 @@ fn shared_past_term() {
 fn shared_ordinary_election() {
     simulate(|plan| {
         shared_client_moves(plan).fault(OTHERS, 10_000, Term(2)).later(1_900).fault(LAST, 12_000, Term(2));
-        plan.at_most(Moves, 1).at_most(RenewalStreams, 30 + 1);
+        plan.at_most(Moves, 1).at_most(RenewalStreams, STREAMS_WITH_ONE_FOLLOWER);
     });
 }
 
@@ -518,7 +524,7 @@ fn shared_ordinary_election() {
 fn shared_term_goes_back() {
     simulate(|plan| {
         shared_client_moves(plan).at = 0;
-        plan.fault(ALL, steady::BEGIN, Term(9)).at_most(Moves, 1).at_most(RenewalStreams, 30 + 1);
+        plan.fault(ALL, steady::BEGIN, Term(9)).at_most(Moves, 1).at_most(RenewalStreams, STREAMS_WITH_ONE_FOLLOWER);
     });
 }
 
