@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::common::member::Member;
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::{TestResult, World, opened, skip, soon, tools, until};
-use crate::jobs::REPORT;
+use crate::jobs::{INVOICE, REPORT};
 use crate::versions::{Replica, TTL, Version};
 use crate::witness::Witness;
 
@@ -75,14 +75,18 @@ async fn a_restore_at_a_new_address_needs_a_stop_or_a_ttl_to_keep_holders_apart(
 async fn a_slot_that_ran_after_the_snapshot_runs_again_unless_it_is_recorded() -> TestResult {
     let world = &World::start().await?;
     let snapshot = Snapshot::save(&world.etcd).await?;
-    assert_eq!(REPORT.run(world).await?.len(), 1);
+    for job in [REPORT, INVOICE] {
+        assert_eq!(job.run(world).await?.len(), 1);
+    }
     for is_recorded in [false, true] {
         snapshot.restore(&world.etcd, Cluster::Other).await?;
         assert_eq!(world.keys("").await, [""; 0]);
-        if is_recorded {
-            REPORT.record(world).await?;
+        for job in [REPORT, INVOICE] {
+            if is_recorded {
+                job.record(world).await?;
+            }
+            assert_eq!(job.run(world).await?.is_empty(), is_recorded, "{job:?}");
         }
-        assert_eq!(REPORT.run(world).await?.is_empty(), is_recorded);
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::common::command::{Running, tenure};
 use crate::common::{TestResult, World, soon, until};
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Trigger {
+enum Trigger {
     /// With a period in seconds.
     Schedule(u64),
     Crontab,
@@ -27,6 +27,7 @@ pub(crate) struct Job {
 }
 
 pub(crate) const REPORT: Job = Job { namespace: "", name: "prod/report", trigger: RARELY };
+pub(crate) const INVOICE: Job = Job { name: "invoice", trigger: Crontab, ..REPORT };
 const IN_NAMESPACE: Job = Job { namespace: "prod/", name: "report", ..REPORT };
 
 impl Job {
@@ -83,7 +84,9 @@ impl Job {
     }
 
     pub(crate) async fn record(self, world: &World) -> TestResult {
-        Running::start(self.command(world, &["--again", &self.present_slot(), "--", "true"]))?.ends_with(0).await
+        Running::start(self.command(world, &["--again", "--keep=100y", &self.present_slot(), "--", "true"]))?
+            .ends_with(0)
+            .await
     }
 }
 

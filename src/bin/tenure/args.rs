@@ -134,7 +134,8 @@ pub(crate) enum Action {
     /// it.
     ///
     /// With --at-most-once, later callers return 0 at once, while CMD still runs. So in `tenure once ... && ./serve`,
-    /// the server does not wait for CMD. To wait, run `tenure lock JOB -- true` in between.
+    /// the server does not wait for CMD. To wait, run `tenure lock JOB -- true` in between. That does not tell
+    /// whether CMD has succeeded.
     ///
     /// With --every it needs no cron, and runs until a signal ends it. It makes up for the last slot that was missed,
     /// so a new job runs at once. All machines together try a slot five times.
