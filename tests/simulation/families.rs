@@ -510,6 +510,18 @@ fn shared_past_term() {
     });
 }
 
+/// A proxy has given about ten of the streams to the member in a past term. If the others followed, too, the proxy could
+/// give them to that member.
+#[test]
+fn shared_past_term_behind_a_proxy() {
+    simulate(|plan| {
+        plan.service.sessions = 30;
+        alone_on_a_follower(plan).at = 0;
+        plan.fault(LAST, 8_000, Spread).later(8_000).fault(LAST, 5_000, Draining);
+        plan.fault(OTHERS, LASTING_FAULT, Term(2)).at_most(RenewalStreams, STREAMS_WITH_ONE_FOLLOWER + 22);
+    });
+}
+
 /// Renewals that have waited for an election show the term before it. Their streams stay where they are.
 #[test]
 fn shared_ordinary_election() {

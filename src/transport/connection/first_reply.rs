@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use etcd_client::proto::PbLeaseKeepAliveResponse;
 use prost::Message as _;
+use tokio_util::sync::CancellationToken;
 
 use crate::transport::failover::health::LinkHealth;
 
@@ -19,13 +20,14 @@ tokio::task_local! {
 pub(crate) struct FirstReply {
     pub(crate) reply: Option<PbLeaseKeepAliveResponse>,
     link: Option<Arc<LinkHealth>>,
+    outdated: CancellationToken,
 }
 
 impl FirstReply {
     /// Completes when another stream has to follow the session to a new connection. On another channel, it never does.
     pub(crate) async fn until_moved(self, lease: i64) {
         let Some(link) = self.link else { return pending().await };
-        link.followers.until_renewals_move(lease, &link.facts).await;
+        link.followers.until_renewals_move(lease, &self.outdated, &link.facts).await;
     }
 }
 
@@ -38,9 +40,13 @@ pub(crate) async fn with_first_reply<F: Future>(opening: F) -> (F::Output, First
     FIRST_REPLY.scope(Cell::default(), opening).await
 }
 
-/// Keeps the reply at the beginning of a response, if somebody waits for it.
-pub(crate) fn note(data: &[u8], link: &Arc<LinkHealth>) {
-    let _ = FIRST_REPLY.try_with(|first| first.set(FirstReply { reply: decode(data), link: Some(link.clone()) }));
+/// Keeps the reply at the beginning of a response, if somebody waits for it. Returns the token that tells this stream of
+/// a past term.
+pub(crate) fn note(data: &[u8], link: &Arc<LinkHealth>) -> CancellationToken {
+    let outdated = CancellationToken::new();
+    let seen = FirstReply { reply: decode(data), link: Some(link.clone()), outdated: outdated.clone() };
+    let _ = FIRST_REPLY.try_with(|first| first.set(seen));
+    outdated
 }
 
 /// Returns the reply if it is complete.

@@ -3,6 +3,7 @@
 //! 1. A few streams follow each move. The others stay, so that they do not fill the new connection.
 //! 2. Those follow, too, once their member renews in a term of Raft that is past. A leader whose disk hangs goes on
 //!    acknowledging renewals after it was replaced, while the new leader lets the leases expire.
+//! 3. Each stream goes by its own replies, because a proxy may give each one to another member.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -33,8 +34,6 @@ pub(crate) struct Followers {
     pub(crate) left: CancellationToken,
     /// The leases whose renewals have followed the other requests since then.
     leases: Mutex<BTreeSet<i64>>,
-    /// Since then, the member has renewed in a term that is past.
-    outdated: CancellationToken,
 }
 
 /// The term of Raft in the last renewal on the connection in use, and since when that has been the term. It is not the
@@ -47,23 +46,24 @@ impl Followers {
     ///
     /// Streams that were opened shortly before the move may have filled this connection, and would fill the next one,
     /// too. So such a stream follows only if no other session has.
-    pub(crate) async fn until_renewals_move(&self, lease: i64, facts: &RouteFacts) {
+    pub(crate) async fn until_renewals_move(&self, lease: i64, outdated: &CancellationToken, facts: &RouteFacts) {
         let opened = Instant::now();
         self.left.cancelled().await;
         let most = if opened.elapsed() < SHORTEST_COMPARISON_PAUSE { 1 } else { MOST_FOLLOWERS };
         until_transfers_end(facts).await;
         let follows = self.try_follow(lease, most);
         if !follows {
-            self.outdated.cancelled().await;
+            outdated.cancelled().await;
         }
     }
 
-    /// Notes the `term` in the reply to a renewal on this connection.
-    pub(crate) fn note_term(&self, term: u64, in_use: &mut TermInUse) {
+    /// Notes the `term` in the reply to a renewal on this connection. Cancels the stream's token `outdated` if the
+    /// connection is left, and that term is past.
+    pub(crate) fn note_term(&self, term: u64, outdated: &CancellationToken, in_use: &mut TermInUse) {
         if !self.left.is_cancelled() {
             in_use.note(term, Instant::now());
         } else if in_use.has_superseded(term, Instant::now()) {
-            self.outdated.cancel();
+            outdated.cancel();
         }
     }
 
@@ -114,9 +114,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_streams_of_one_lease_follow_together() {
         let followers = Followers::default();
+        let outdated = CancellationToken::new();
         let facts = RouteFacts::default();
         followers.left.cancel();
-        let follows = [1, 2, 1, 2].map(|lease| followers.until_renewals_move(lease, &facts).now_or_never().is_some());
+        let follows =
+            [1, 2, 1, 2].map(|lease| followers.until_renewals_move(lease, &outdated, &facts).now_or_never().is_some());
         assert_eq!(follows, [true, false, true, false]);
     }
 }
