@@ -156,7 +156,8 @@ async fn a_replica_that_comes_back_with_the_old_number_of_partitions_is_refused(
         for counts in [[5, 3], [3, 5]] {
             let [old, new] = counts.map(|count| Partitions("name", count));
             let far = fleet.start("far", old).await?;
-            fleet.until_works("far").await;
+            // A wait for a partition would go on under the next lease, and could end before the refusal.
+            equals("its partitions", counts[0] as usize, async || fleet.witness.tasks_of("far")).await;
             fleet.cut_off(&far).await;
             let new = fleet.start("new", new).await?;
             fleet.until_works("new").await;

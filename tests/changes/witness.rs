@@ -40,7 +40,11 @@ impl Witness {
     }
 
     pub(crate) fn works(&self, replica: &str) -> bool {
-        self.record.lock().unwrap().working.iter().any(|(other, _)| *other == replica)
+        self.tasks_of(replica) > 0
+    }
+
+    pub(crate) fn tasks_of(&self, replica: &str) -> usize {
+        self.record.lock().unwrap().working.iter().filter(|(other, _)| *other == replica).count()
     }
 
     /// Returns the largest number of replicas that have worked on one task at a time.
