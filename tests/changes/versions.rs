@@ -66,6 +66,7 @@ struct Service {
 
 pub(crate) struct Replica {
     pub(crate) session: Session,
+    other_cluster: Option<Session>,
     shutdown: CancellationToken,
     pub(crate) running: AbortOnDropHandle<Result<()>>,
 }
@@ -82,13 +83,26 @@ impl Replica {
             _ => (opened(|| cluster().ttl(TTL)).await?, version),
         };
         let shutdown = CancellationToken::new();
-        let service = Service { session: session.clone(), other_cluster, shutdown: shutdown.clone(), witness };
-        Ok(Self { session, shutdown, running: AbortOnDropHandle::new(tokio::spawn(service.run(version))) })
+        let service = Service {
+            session: session.clone(),
+            other_cluster: other_cluster.clone(),
+            shutdown: shutdown.clone(),
+            witness,
+        };
+        Ok(Self {
+            session,
+            other_cluster,
+            shutdown,
+            running: AbortOnDropHandle::new(tokio::spawn(service.run(version))),
+        })
     }
 
     pub(crate) async fn stop(self) -> TestResult {
         self.shutdown.cancel();
         soon("the replica ends", self.running).await??;
+        if let Some(session) = self.other_cluster {
+            session.close().await?;
+        }
         Ok(self.session.close().await?)
     }
 }
