@@ -526,7 +526,11 @@ fn shared_past_term_behind_a_proxy() {
 #[test]
 fn shared_ordinary_election() {
     simulate(|plan| {
-        shared_client_moves(plan).fault(OTHERS, 10_000, Term(2)).later(1_900).fault(LAST, 12_000, Term(2));
+        shared_client_moves(plan);
+        // Each term shows when the one before has ended. So the elections meet every phase of the renewals.
+        for (term, ends) in (2..=12).zip((0..).step_by(3_500)) {
+            plan.fault(OTHERS, ends + 100, Term(term)).fault(LAST, ends + 2_000, Term(term)).later(1);
+        }
         plan.at_most(Moves, 1).at_most(RenewalStreams, STREAMS_WITH_ONE_FOLLOWER);
     });
 }
