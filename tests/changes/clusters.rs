@@ -62,6 +62,7 @@ async fn a_restore_at_a_new_address_needs_a_stop_or_a_ttl_to_keep_holders_apart(
         }
         old.etcd.kill(0)?;
         if let Precaution::WaitForItsTtl = precaution {
+            // The page claims that this time is enough.
             sleep(TTL).await;
         }
         soon("the next holder", next.with(async |_| drop(witness.begin(0)))).await?;
