@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt as _, BufReader, copy_bidirectional};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -174,7 +174,42 @@ async fn a_sidecar_does_not_spin_behind_a_gateway_without_a_route() -> TestResul
     .await
 }
 
-/// Here the port of the check also stands for that of the service.
+/// A program that knows nothing of elections. It answers each byte with its number.
+async fn service(listener: TcpListener, number: u8) {
+    let mut connections = JoinSet::new();
+    while let Ok((mut client, _)) = listener.accept().await {
+        connections.spawn(async move {
+            while client.read_u8().await.is_ok() {
+                let _ = client.write_u8(number).await;
+            }
+        });
+    }
+}
+
+/// A client of that program, which keeps its connection until that fails.
+struct Caller<'a> {
+    address: &'a str,
+    connection: Option<TcpStream>,
+}
+
+impl<'a> Caller<'a> {
+    fn new(address: &'a str) -> Self {
+        Self { address, connection: None }
+    }
+
+    async fn ask(&mut self) -> Option<u8> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => TcpStream::connect(self.address).await.ok()?,
+        };
+        connection.write_u8(0).await.ok()?;
+        let number = connection.read_u8().await.ok()?;
+        self.connection = Some(connection);
+        Some(number)
+    }
+}
+
+/// A program goes on serving after its sidecar's term, so HAProxy has to close the connections to it.
 #[tokio::test]
 async fn haproxy_with_the_lines_of_the_page_sends_all_requests_to_the_leader() -> TestResult {
     if Program::Haproxy.is_missing() {
@@ -184,21 +219,27 @@ async fn haproxy_with_the_lines_of_the_page_sends_all_requests_to_the_leader() -
         let mut configuration = blocks(&read("docs/command.md"), "haproxy").concat().replace("0.0.0.0:8080", LISTEN);
         let ports = [Port::reserve()?, Port::reserve()?];
         let mut candidates = Vec::new();
-        for (host, Port { address, .. }) in ["10.0.0.7", "10.0.0.8"].into_iter().zip(&ports) {
-            let server = format!("{address} check port {}", address.port());
-            configuration = configuration.replace(&format!("{host}:8080 check port 4040"), &server);
-            candidates.push(candidate(world, &["--check", &address.to_string()]).await?);
+        let mut services = JoinSet::new();
+        for (number, Port { address, .. }) in [7, 8].into_iter().zip(&ports) {
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            let server = format!("{} check port {}", listener.local_addr()?, address.port());
+            configuration = configuration.replace(&format!("10.0.0.{number}:8080 check port 4040"), &server);
+            services.spawn(service(listener, number));
+            candidates.push((number, candidate(world, &["--check", &address.to_string()]).await?));
         }
         let mut servers = configuration.lines().filter(|line| line.trim_start().starts_with("server "));
         assert!(servers.all(|line| line.contains(" 127.0.0.1:")) && configuration.contains(LISTEN), "{configuration}");
         let proxy = Program::Haproxy.start(&configuration).await?;
-        for leader in candidates {
+        let mut steady = Caller::new(&proxy.endpoint);
+        for (number, leader) in candidates {
             let mut in_a_row = 0;
             until("only the leader answers", async || {
-                in_a_row = if answers(&proxy.endpoint, "200").await { in_a_row + 1 } else { 0 };
+                let answer = Caller::new(&proxy.endpoint).ask().await;
+                in_a_row = if answer == Some(number) { in_a_row + 1 } else { 0 };
                 in_a_row == 6
             })
             .await;
+            equals("who serves a client that keeps its connection", Some(number), async || steady.ask().await).await;
             stop(leader).await?;
         }
         Ok(())
