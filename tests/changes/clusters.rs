@@ -2,16 +2,22 @@
 
 use std::time::Duration;
 
-use tenure::Session;
 use tenure::etcd_client::MemberAddOptions;
+use tenure::{Loss, Session};
 use tokio::time::sleep;
 
-use crate::common::member::Member;
+use crate::common::member::{Member, Ports};
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::{TestResult, World, opened, skip, soon, tools, until};
 use crate::jobs::{INVOICE, REPORT};
 use crate::versions::{Replica, TTL, Version};
 use crate::witness::Witness;
+
+/// Such a session trusts no advertised address until its client has seen a member join.
+async fn on_shared_client(endpoints: &[String]) -> tenure::Result<Session> {
+    let client = tenure::connect_client(endpoints, || Ok(tenure::connect_options())).await?;
+    opened(|| Session::builder(client.clone())).await
+}
 
 #[tokio::test]
 #[ignore = "long"]
@@ -21,20 +27,36 @@ async fn a_session_keeps_its_lock_while_all_members_that_it_knew_are_replaced() 
     let guard = session.mutex("name").lock().await?;
     old.has_told(1).await;
 
+    let ports = Ports::reserve()?;
+    let configured = [old.address.clone(), ports.for_clients.address.to_string()];
+    let early = on_shared_client(&configured).await?;
+    let early_guard = early.mutex("early").lock().await?;
+
     let mut operator = old.client(tenure::connect_options()).await?;
-    let new = Member::join(&mut operator, &[&old], MemberAddOptions::new().with_is_learner()).await?;
+    let new = Member::join_at(ports, &mut operator, &[&old], MemberAddOptions::new().with_is_learner()).await?;
     let members = operator.member_list().await?;
     let learner = members.members().iter().find(|member| member.is_learner()).ok_or("no learner")?.id();
     until("it is promoted", async || operator.member_promote(learner).await.is_ok()).await;
     let mut operator = new.client(tenure::connect_options()).await?;
     until("it serves", async || operator.put("ready", "", None).await.is_ok()).await;
+    // These two start after the last member has joined. The control lacks the page's first step.
+    let late = on_shared_client(&configured).await?;
+    let late_guard = late.mutex("late").lock().await?;
+    let control = on_shared_client(std::slice::from_ref(&old.address)).await?;
+    let control_guard = control.mutex("control").lock().await?;
     // The page claims that this time is enough.
     sleep(Duration::from_secs(61)).await;
+    control_guard.verify().await?;
     old.leave(&operator).await?;
 
-    soon("another lock", session.mutex("other").with(async |_| ())).await?;
-    guard.verify().await?;
-    assert!(Session::connect(&new.address).await?.mutex("name").try_lock().await?.is_none());
+    assert_eq!(soon("the control loses its lock", control_guard.lost()).await, Loss::Expired);
+    let rival = Session::connect(&new.address).await?;
+    soon("the control's lock", rival.mutex("control").with(async |_| ())).await?;
+    for (session, guard) in [(session, guard), (early, early_guard), (late, late_guard)] {
+        guard.verify().await?;
+        soon("another lock", session.mutex("other").with(async |_| ())).await?;
+        assert!(rival.mutex(guard.name()).try_lock().await?.is_none());
+    }
     Ok(())
 }
 

@@ -14,7 +14,19 @@ pub(crate) struct Member {
     pub(crate) address: String,
     peer: String,
     _dir: TempDir,
-    _ports: [Port; 2],
+    _ports: Ports,
+}
+
+/// Where a member will listen.
+pub(crate) struct Ports {
+    pub(crate) for_clients: Port,
+    for_peers: Port,
+}
+
+impl Ports {
+    pub(crate) fn reserve() -> TestResult<Self> {
+        Ok(Self { for_clients: Port::reserve()?, for_peers: Port::reserve()? })
+    }
 }
 
 /// The port.
@@ -36,29 +48,38 @@ impl Drop for Member {
 impl Member {
     /// The only member of a new cluster.
     pub(crate) async fn first() -> TestResult<Self> {
-        Self::spawn(Port::reserve()?, &[], &[])?.listens().await
+        Self::spawn(Ports::reserve()?, &[], &[])?.listens().await
     }
 
     /// The same, with these flags in place of the usual ones.
     pub(crate) async fn first_with(flags: &[&str]) -> TestResult<Self> {
-        Self::spawn(Port::reserve()?, &[], flags)?.listens().await
+        Self::spawn(Ports::reserve()?, &[], flags)?.listens().await
     }
 
     /// Another member of the cluster to which `client` belongs.
     pub(crate) async fn join(client: &mut Client, others: &[&Self], options: MemberAddOptions) -> TestResult<Self> {
-        let port = Port::reserve()?;
-        let peer = format!("http://{}", port.address);
+        Self::join_at(Ports::reserve()?, client, others, options).await
+    }
+
+    /// The same, at an address that clients can know beforehand.
+    pub(crate) async fn join_at(
+        ports: Ports,
+        client: &mut Client,
+        others: &[&Self],
+        options: MemberAddOptions,
+    ) -> TestResult<Self> {
+        let peer = format!("http://{}", ports.for_peers.address);
         // Before it has two members that know each other, etcd may call the cluster unhealthy.
         until("the member is added", async || {
             client.clone().member_add([peer.as_str()], Some(options.clone())).await.is_ok()
         })
         .await;
-        Self::spawn(port, others, &["--initial-cluster-state=existing"])?.listens().await
+        Self::spawn(ports, others, &["--initial-cluster-state=existing"])?.listens().await
     }
 
-    fn spawn(for_peers: Port, others: &[&Self], flags: &[&str]) -> TestResult<Self> {
-        let (dir, for_clients) = (tempfile::tempdir()?, Port::reserve()?);
-        let (address, peer) = (for_clients.address.to_string(), &*format!("http://{}", for_peers.address));
+    fn spawn(ports: Ports, others: &[&Self], flags: &[&str]) -> TestResult<Self> {
+        let dir = tempfile::tempdir()?;
+        let (address, peer) = (ports.for_clients.address.to_string(), &*format!("http://{}", ports.for_peers.address));
         let cluster: Vec<_> = others.iter().map(|other| &*other.peer).chain([peer]).map(entry).collect();
         let url = format!("http://{address}");
         let mut command = Command::new(tools::etcd());
@@ -72,7 +93,7 @@ impl Member {
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", peer]);
         command.args(["--initial-advertise-peer-urls", peer]).args(flags);
         let etcd = command.args(tools::QUICK).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir, _ports: [for_clients, for_peers] })
+        Ok(Self { etcd, address, peer: peer.to_owned(), _dir: dir, _ports: ports })
     }
 
     /// Returns the member when it listens.
