@@ -140,7 +140,8 @@ impl Partitions {
     /// At shutdown, the replica stays in the group until its work has ended.
     ///
     /// All work runs in this one future, so it is concurrent but not parallel. Busy partitions take turns. Spawn tasks
-    /// for work that needs much CPU time, and let them watch `ending`.
+    /// for work that needs much CPU time, and let them watch `ending`. Set a grace period, and
+    /// [await them](crate::guide::elections#ending-and-grace) in the work, or they can run beside the next holder.
     ///
     /// # Errors
     ///

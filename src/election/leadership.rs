@@ -121,7 +121,7 @@ impl Leadership {
     }
 
     /// Returns a token that is cancelled when the term is about to end. Give it to tasks that must not outlive the
-    /// term.
+    /// term, and [await them](crate::guide::elections#ending-and-grace): the term does not wait for them by itself.
     ///
     /// It is cancelled at the shutdown of a [`run`](super::Election::run), when renewals fail, and at the latest when
     /// the term has ended.

@@ -67,7 +67,8 @@ impl Election {
     /// again.
     ///
     /// The next leader starts after your work has been dropped. Tasks that your work has spawned are not dropped:
-    /// they have to watch `ending` themselves.
+    /// set a grace period, let them watch `ending`, and [await them](crate::guide::elections#ending-and-grace) in the
+    /// work. Otherwise they can run beside the next leader.
     ///
     /// After a term that was shorter than the session's TTL, `run` pauses before it campaigns again. The pauses double
     /// from 10 ms up to the TTL, until a term lasts that long. A random part of up to the same length is added to each.
