@@ -251,6 +251,9 @@ impl Error {
     /// A name without an address, and a connection that is refused or closed without a reason, are transient. They may
     /// mean a wrong endpoint, but an etcd that has not started yet looks the same.
     ///
+    /// If etcd refuses the client's certificate, or the client has none, the client often sees only a closed
+    /// connection. So it can take several tries until the error is not transient.
+    ///
     /// # Examples
     ///
     /// A service waits for etcd, but ends if its certificate is wrong:
