@@ -6,7 +6,7 @@ use futures_util::future::{join_all, try_join_all};
 use tenure::Session;
 
 use crate::common::proxy::Mode;
-use crate::common::web_proxy::Program;
+use crate::common::web_proxy::{LISTEN, Program, WebProxy};
 use crate::common::{TestResult, World};
 use crate::steady::{CALLS, Call, stall};
 
@@ -16,6 +16,18 @@ enum Way {
     BuiltIn,
     /// nginx may spread requests, so the built-in connection hedges them.
     BehindNginx,
+}
+
+/// Makes the stall the only fault. By default, nginx adds two, and on a busy machine the recovery then takes longer:
+///
+/// - It connects anew for each request. The detour serves these connections on the thread of the session.
+/// - It sends GOAWAY after 1,000 requests. If that refuses rewrites of the session key, they wait for another pause.
+async fn nginx_that_keeps_connections(member: &str) -> TestResult<WebProxy> {
+    // One connection for each stream that nginx allows the session.
+    let upstream = format!("upstream etcd {{ server {member}; keepalive 128; }}");
+    let location = "location / { grpc_pass grpc://etcd; }";
+    let server = format!("server {{ listen {LISTEN} http2; keepalive_requests 1000000; {location} }}");
+    Ok(Program::Nginx.start(&format!("{upstream} {server}")).await?)
 }
 
 #[tokio::test]
@@ -33,7 +45,7 @@ async fn steady_callers_succeed_again_after_a_stall() -> TestResult {
         let detour = world.detour()?;
         let proxy = match way {
             Way::BehindNginx if Program::Nginx.is_missing() => continue,
-            Way::BehindNginx => Some(Program::Nginx.before(&detour.endpoint).await?),
+            Way::BehindNginx => Some(nginx_that_keeps_connections(&detour.endpoint).await?),
             Way::OwnClient | Way::BuiltIn => None,
         };
         let open = async |_| -> TestResult<Session> {
