@@ -30,6 +30,7 @@ async fn nginx_that_keeps_connections(member: &str) -> TestResult<WebProxy> {
     Ok(Program::Nginx.start(&format!("{upstream} {server}")).await?)
 }
 
+/// The recovery needs spare processor time. Behind nginx, calls go on failing if the steady load takes nearly all.
 #[tokio::test]
 #[ignore = "measures time"]
 async fn steady_callers_succeed_again_after_a_stall() -> TestResult {
