@@ -132,7 +132,9 @@ impl NumberPool {
     ///
     /// # Errors
     ///
-    /// Those of [`try_take`](Self::try_take). An outage of etcd while you wait is no error.
+    /// Those of [`take`](Self::take), [`Error::Lost`] if the number is lost in its cooldown, and an error if etcd has
+    /// not said by the limit whether a number is free. Once etcd has said that none is, an outage is no error: the call
+    /// returns `None` at the limit.
     ///
     /// # Cancel safety
     ///

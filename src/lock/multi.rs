@@ -137,8 +137,10 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock_all`](Self::try_lock_all). An outage of etcd while you wait is no error. If nobody was in
-    /// the way, and the limit is too short for the requests of so many locks, you get [`Error::Etcd`].
+    /// Those of [`lock_all`](Self::lock_all), [`Error::Lost`] if one was lost before all were locked, and an error if
+    /// etcd has not said by the limit whether a lock is free. Once etcd has said that one is taken, an outage is no
+    /// error while you wait for it: the call returns `None` at the limit. If nobody was in the way, and the limit is
+    /// too short for the requests of so many locks, you get [`Error::Etcd`].
     ///
     /// # Cancel safety
     ///

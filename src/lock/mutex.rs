@@ -114,7 +114,9 @@ impl Mutex {
     ///
     /// # Errors
     ///
-    /// Those of [`try_lock`](Self::try_lock). An outage of etcd while you wait is no error.
+    /// Those of [`lock`](Self::lock), and an error if etcd has not said by the limit whether the lock is free. That
+    /// happens if you call during an outage that outlasts the limit. Once etcd has said that the lock is taken, an
+    /// outage is no error: the call goes on waiting, and returns `None` at the limit.
     ///
     /// # Cancel safety
     ///

@@ -139,7 +139,8 @@ impl RwLock {
     ///
     /// # Errors
     ///
-    /// Those of [`try_read`](Self::try_read). An outage of etcd while you wait is no error.
+    /// Those of [`read`](Self::read), and an error if etcd has not said by the limit whether the lock is free. Once
+    /// etcd has said that it is taken, an outage is no error: the call returns `None` at the limit.
     ///
     /// # Cancel safety
     ///

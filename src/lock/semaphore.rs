@@ -152,7 +152,8 @@ impl Semaphore {
     ///
     /// # Errors
     ///
-    /// Those of [`try_acquire`](Self::try_acquire). An outage of etcd while you wait is no error.
+    /// Those of [`acquire`](Self::acquire), and an error if etcd has not said by the limit whether a permit is free.
+    /// Once etcd has said that none is, an outage is no error: the call returns `None` at the limit.
     ///
     /// # Cancel safety
     ///
