@@ -106,8 +106,8 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     for page in Page::all("docs/guide") {
         let name = page.path.file_stem().ok_or("no name")?.display();
         for block in page.blocks() {
-            // `tests/etcd/proxies.rs` runs the configurations of the proxies. `tests/blocks` has the lines for an
-            // exporter.
+            // `tests/timing/proxy_blocks.rs` runs the configurations of the proxies. `tests/blocks` has the lines for
+            // an exporter.
             assert!(
                 ["rust", "sh", "toml", "nginx", "haproxy"].contains(&block.language),
                 "{name}: ```{}",

@@ -8,7 +8,7 @@ use crate::common::mesh::{ENVOY, Fate, Mesh};
 use crate::common::port::Port;
 use crate::common::proxy::{self, Link, Mode};
 use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
-use crate::common::web_proxy::{LISTEN, WebProxy};
+use crate::common::web_proxy::{GuideBlock, LISTEN, WebProxy};
 use crate::common::{LONG, TestResult, World, equals, get, soon, until};
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{AlarmAction, AlarmType, Client, Txn, TxnOp};
@@ -245,20 +245,10 @@ async fn many_sessions_of_one_client_do_not_go_from_goaway_to_goaway() -> TestRe
     Ok(())
 }
 
-/// Runs the configuration of the guide, with the addresses of a real cluster.
-async fn follows_the_guide(program: Program) -> TestResult {
-    if program.is_missing() {
-        return Ok(());
-    }
+/// Runs a configuration of the guide, with the addresses of a real cluster.
+async fn follows_the_guide(block: GuideBlock) -> TestResult {
     let world = World::on(Etcd::cluster(3).await?).await?;
-    let page = include_str!("../../docs/guide/connecting.md");
-    let (_, block) = page.split_once(&format!("```{}\n", program.name())).ok_or("the guide has a configuration")?;
-    let mut configuration = block.split("```").next().unwrap_or_default().to_owned();
-    for (number, member) in (1..).zip(world.etcd.endpoints()) {
-        configuration = configuration.replace(&format!("10.0.0.{number}:2379"), &member);
-    }
-    assert!(!configuration.contains("10.0.0."), "{configuration}");
-    let proxy = program.start(&configuration).await?;
+    let proxy = block.start(&world.etcd.endpoints()).await?;
     let endpoints = [proxy.endpoint.clone()];
     let holder = open(&endpoints).await?;
     let waiter = open(&endpoints).await?;
@@ -276,13 +266,15 @@ async fn follows_the_guide(program: Program) -> TestResult {
 }
 
 #[tokio::test]
-async fn the_guides_configuration_of_nginx_works() -> TestResult {
-    follows_the_guide(Nginx).await
+async fn the_guides_configurations_of_nginx_work() -> TestResult {
+    try_join_all(Nginx.guide_blocks().into_iter().map(follows_the_guide)).await?;
+    Ok(())
 }
 
 #[tokio::test]
 async fn the_guides_configuration_of_haproxy_works() -> TestResult {
-    follows_the_guide(Haproxy).await
+    try_join_all(Haproxy.guide_blocks().into_iter().map(follows_the_guide)).await?;
+    Ok(())
 }
 
 /// All members raise the alarm, and still serve holders and waiters.

@@ -14,6 +14,7 @@ mod hanging;
 mod large_fleet;
 mod latency;
 mod opening;
+mod proxy_blocks;
 mod replaced_leader;
 mod rewind;
 mod slow_member;

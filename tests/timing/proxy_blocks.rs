@@ -1,0 +1,161 @@
+//! Behind each proxy that the guide prints, locks outlast what the guide promises for the default TTL.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use tenure::etcd_client::Client;
+use tenure::testing::Etcd;
+use tenure::{Guard, Session, SessionBuilder};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
+
+use crate::common::port::Port;
+use crate::common::proxy::{self, Link};
+use crate::common::web_proxy::{GuideBlock, Program, WebProxy};
+use crate::common::{TestResult, opened, soon, until};
+
+const SECOND: Duration = Duration::from_secs(1);
+const DEFAULT_TTL: Duration = Duration::from_secs(10);
+
+/// The proxies give out the members in turn, so each member gets some of them.
+const HOLDERS: usize = 6;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Reload,
+    RestartAtOnce,
+    RestartInTurn,
+    /// All renewals need the leader, whichever member a proxy has chosen.
+    LeaderHangs,
+}
+
+/// The proxy of one block, and the holders behind it.
+struct Way {
+    name: String,
+    proxy: WebProxy,
+    holders: Vec<Holder>,
+}
+
+struct Holder {
+    session: Session,
+    guard: Guard,
+}
+
+impl Holder {
+    async fn behind(proxy: &WebProxy, name: String) -> tenure::Result<Self> {
+        let session = opened(|| SessionBuilder::connect(&proxy.endpoint)).await?;
+        let guard = session.mutex(name).lock().await?;
+        Ok(Self { session, guard })
+    }
+
+    /// Waits until etcd acknowledges a renewal that was sent after `moment`. Returns `false` if the hold ends first.
+    async fn outlasts(&self, moment: Instant) -> bool {
+        let is_renewed = || Instant::now() + self.session.deadline().remaining() > moment + DEFAULT_TTL;
+        until("the hold is renewed or ends", async || is_renewed() || !self.guard.is_valid()).await;
+        self.guard.is_valid()
+    }
+}
+
+impl Fault {
+    /// Returns the moment until which the holds are in danger.
+    async fn cause(self, etcd: &Etcd, ways: &mut [Way]) -> TestResult<Instant> {
+        match self {
+            Self::Reload => {
+                try_join_all(ways.iter_mut().map(|way| way.proxy.reload())).await?;
+            }
+            Self::RestartAtOnce => {
+                for member in 0..3 {
+                    etcd.kill(member)?;
+                }
+                // The election follows. Together they take as long as an ordinary restart.
+                sleep(SECOND).await;
+                try_join_all((0..3).map(|member| etcd.restart(member))).await?;
+            }
+            Self::RestartInTurn => {
+                for member in 0..3 {
+                    etcd.stop(member).await?;
+                    etcd.restart(member).await?;
+                }
+            }
+            Self::LeaderHangs => {
+                // It never continues, since it could then revoke renewed leases.
+                etcd.pause(etcd.leader().await?)?;
+                return Ok(Instant::now() + DEFAULT_TTL / 2);
+            }
+        }
+        Ok(Instant::now())
+    }
+}
+
+fn blocks() -> Vec<GuideBlock> {
+    [Program::Haproxy, Program::Nginx].into_iter().flat_map(Program::guide_blocks).collect()
+}
+
+/// Returns whether etcd answers a new client at this endpoint.
+async fn answers(endpoint: &str) -> bool {
+    let read = async { Client::connect([endpoint], None).await?.get("key", None).await };
+    soon("an answer or an error", read).await.is_ok()
+}
+
+/// The blocks share one cluster, and so the time of its faults.
+#[tokio::test]
+#[ignore = "long, and measures time"]
+async fn no_hold_ends_behind_the_proxies_of_the_guide() -> TestResult {
+    let blocks = blocks();
+    if blocks.is_empty() {
+        return Ok(());
+    }
+    let _machine = crate::half_of_the_machine().await;
+    let etcd = Etcd::cluster(3).await?;
+    let mut ways = Vec::new();
+    for block in blocks {
+        let proxy = block.start(&etcd.endpoints()).await?;
+        let holders = (0..HOLDERS).map(|number| Holder::behind(&proxy, format!("{}, {number}", block.name)));
+        let holders = try_join_all(holders).await?;
+        ways.push(Way { name: block.name, proxy, holders });
+    }
+
+    for fault in [Fault::Reload, Fault::RestartAtOnce, Fault::RestartInTurn, Fault::LeaderHangs] {
+        let over = fault.cause(&etcd, &mut ways).await?;
+        let mut ended = BTreeMap::new();
+        for way in &ways {
+            let outlasted = join_all(way.holders.iter().map(|holder| holder.outlasts(over))).await;
+            ended.insert(&way.name, outlasted.iter().filter(|has_outlasted| !**has_outlasted).count());
+        }
+        assert!(ended.values().all(|ended| *ended == 0), "{fault:?} has ended holds, of {HOLDERS} each: {ended:?}");
+    }
+    Ok(())
+}
+
+/// A proxy's delay adds to each outage. Near the longest outage that a lock survives, a slow election would end holds
+/// behind any proxy, so this test measures the delay itself. By default, HAProxy needs two checks that are 2 s apart.
+#[tokio::test]
+#[ignore = "measures time"]
+async fn the_proxies_of_the_guide_take_members_back_at_once() -> TestResult {
+    let _machine = crate::half_of_the_machine().await;
+    let etcd = Etcd::start().await?;
+    let ports = [Port::reserve()?, Port::reserve()?, Port::reserve()?];
+    let members = ports.each_ref().map(|port| port.address.to_string());
+    let blocks = blocks();
+    let proxies = try_join_all(blocks.iter().map(|block| block.start(&members))).await?;
+    // A new HAProxy has checked all members after 2 s. nginx learns only from requests.
+    sleep(3 * SECOND).await;
+    for proxy in &proxies {
+        assert!(!answers(&proxy.endpoint).await);
+    }
+
+    for port in &ports {
+        let listener = TcpListener::bind(port.address).await?.into_std()?;
+        tokio::spawn(proxy::serve(listener, etcd.endpoints()[0].parse()?, |_| ready(Link::new())));
+    }
+    let begun = Instant::now();
+    let delays = join_all(blocks.iter().zip(&proxies).map(async |(block, proxy)| {
+        until("etcd answers", async || answers(&proxy.endpoint).await).await;
+        (&block.name, begun.elapsed())
+    }))
+    .await;
+    assert!(delays.iter().all(|(_, delay)| *delay < 3 * SECOND / 2), "etcd answers again after {delays:?}");
+    Ok(())
+}
