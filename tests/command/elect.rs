@@ -7,13 +7,13 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::cli::code;
 use super::operations::{blocks, read};
 use crate::common::command::{Running, tenure};
 use crate::common::port::Port;
-use crate::common::web_proxy::{LISTEN, Program};
+use crate::common::web_proxy::{LISTEN, Program, WebProxy};
 use crate::common::{TestResult, World, equals, get, on_etcd, soon, until};
 
 /// Starts `tenure elect`, and returns when it is in the queue.
@@ -209,6 +209,44 @@ impl<'a> Caller<'a> {
     }
 }
 
+/// HAProxy with the lines of the page, before the programs 7 and 8. Each has a sidecar, and that of 7 leads.
+struct Routing {
+    proxy: WebProxy,
+    sidecars: Vec<(u8, Running)>,
+    _services: JoinSet<()>,
+    _ports: [Port; 2],
+}
+
+impl Routing {
+    async fn start(world: &World) -> TestResult<Self> {
+        let mut configuration = blocks(&read("docs/command.md"), "haproxy").concat().replace("0.0.0.0:8080", LISTEN);
+        let ports = [Port::reserve()?, Port::reserve()?];
+        let mut sidecars = Vec::new();
+        let mut services = JoinSet::new();
+        for (number, Port { address, .. }) in [7, 8].into_iter().zip(&ports) {
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            let server = format!("{} check port {}", listener.local_addr()?, address.port());
+            configuration = configuration.replace(&format!("10.0.0.{number}:8080 check port 4040"), &server);
+            services.spawn(service(listener, number));
+            sidecars.push((number, candidate(world, &["--check", &address.to_string()]).await?));
+        }
+        let mut servers = configuration.lines().filter(|line| line.trim_start().starts_with("server "));
+        assert!(servers.all(|line| line.contains(" 127.0.0.1:")) && configuration.contains(LISTEN), "{configuration}");
+        let proxy = Program::Haproxy.start(&configuration).await?;
+        Ok(Self { proxy, sidecars, _services: services, _ports: ports })
+    }
+}
+
+/// Returns whether this program answers six new connections in a row.
+async fn answers_alone(address: &str, number: u8) -> bool {
+    for _ in 0..6 {
+        if Caller::new(address).ask().await != Some(number) {
+            return false;
+        }
+    }
+    true
+}
+
 /// A program goes on serving after its sidecar's term, so HAProxy has to close the connections to it.
 #[tokio::test]
 async fn haproxy_with_the_lines_of_the_page_sends_all_requests_to_the_leader() -> TestResult {
@@ -216,30 +254,41 @@ async fn haproxy_with_the_lines_of_the_page_sends_all_requests_to_the_leader() -
         return Ok(());
     }
     on_etcd(async |world: &World| {
-        let mut configuration = blocks(&read("docs/command.md"), "haproxy").concat().replace("0.0.0.0:8080", LISTEN);
-        let ports = [Port::reserve()?, Port::reserve()?];
-        let mut candidates = Vec::new();
-        let mut services = JoinSet::new();
-        for (number, Port { address, .. }) in [7, 8].into_iter().zip(&ports) {
-            let listener = TcpListener::bind("127.0.0.1:0").await?;
-            let server = format!("{} check port {}", listener.local_addr()?, address.port());
-            configuration = configuration.replace(&format!("10.0.0.{number}:8080 check port 4040"), &server);
-            services.spawn(service(listener, number));
-            candidates.push((number, candidate(world, &["--check", &address.to_string()]).await?));
+        let routing = Routing::start(world).await?;
+        let address = &routing.proxy.endpoint;
+        let mut steady = Caller::new(address);
+        for (number, leader) in routing.sidecars {
+            until("only the leader answers", async || answers_alone(address, number).await).await;
+            equals("who serves a client that keeps its connection", Some(number), async || steady.ask().await).await;
+            stop(leader).await?;
         }
-        let mut servers = configuration.lines().filter(|line| line.trim_start().starts_with("server "));
-        assert!(servers.all(|line| line.contains(" 127.0.0.1:")) && configuration.contains(LISTEN), "{configuration}");
-        let proxy = Program::Haproxy.start(&configuration).await?;
-        let mut steady = Caller::new(&proxy.endpoint);
-        for (number, leader) in candidates {
-            let mut in_a_row = 0;
-            until("only the leader answers", async || {
-                let answer = Caller::new(&proxy.endpoint).ask().await;
-                in_a_row = if answer == Some(number) { in_a_row + 1 } else { 0 };
-                in_a_row == 6
+        Ok(())
+    })
+    .await
+}
+
+/// The old process keeps its connections, and checks no more. The new one begins with all servers as healthy.
+#[tokio::test]
+#[ignore = "long"]
+async fn haproxy_with_the_lines_of_the_page_follows_the_leader_after_a_reload() -> TestResult {
+    if Program::Haproxy.is_missing() {
+        return Ok(());
+    }
+    on_etcd(async |world: &World| {
+        let mut routing = Routing::start(world).await?;
+        let address = &routing.proxy.endpoint.clone();
+        let mut steady = Caller::new(address);
+        for (number, leader) in routing.sidecars {
+            until("only the leader answers", async || answers_alone(address, number).await).await;
+            equals("who serves a client that keeps its connection", Some(number), async || steady.ask().await).await;
+            // By default, the first check of the second server comes after half a second. The quickest of several
+            // reloads counts, because the machine may be busy.
+            until("the follower gets no connection soon after a reload", async || {
+                routing.proxy.reload().await.expect("HAProxy starts");
+                sleep(Duration::from_millis(100)).await;
+                answers_alone(address, number).await
             })
             .await;
-            equals("who serves a client that keeps its connection", Some(number), async || steady.ask().await).await;
             stop(leader).await?;
         }
         Ok(())
