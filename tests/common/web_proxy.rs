@@ -142,6 +142,10 @@ impl Program {
 }
 
 impl GuideBlock {
+    pub(crate) fn spreads_requests(&self) -> bool {
+        self.text.contains("grpc_pass")
+    }
+
     /// Starts the proxy before these three members, and returns when it listens.
     pub(crate) async fn start(&self, members: &[String]) -> io::Result<WebProxy> {
         let mut block = self.text.to_owned();
