@@ -15,13 +15,14 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
-//! | `queue/retry.rs`, [`retry_tokens`] | When is a request hedged or retried? |
+//! | `queue/retry.rs`, [`retry_tokens`], [`latency`] | When is a request hedged or retried? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
 //! | [`batch`] | Which requests share a transaction? |
 
 pub(crate) mod batch;
 #[cfg(all(test, feature = "fake"))]
 mod cases;
+mod latency;
 mod line;
 pub(crate) mod messages;
 mod queue;
@@ -99,7 +100,8 @@ impl Engine {
         self.report(key, |queue, context| queue.release(context, place, hand_off));
     }
 
-    /// Asks to hedge the request of a place, because a member may hang. The first answer counts.
+    /// Asks to hedge the request of a place, because a member may hang. The first answer counts. If no in-flight
+    /// permit is free, the hedge waits until the request is late.
     pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
         self.report(key, |queue, context| queue.hurry(context, place));
     }
@@ -199,15 +201,16 @@ impl Engine {
         self.context.throttled.first_refilled()
     }
 
-    /// Watches the keys that are not young any more, hedges slow reads, counts the pause between rewrites of the
+    /// Watches the keys that are not young any more, hedges slow requests, counts the pause between rewrites of the
     /// session key, and forgets the queues without places.
     pub(crate) fn tick(&mut self) {
+        self.context.ticks += 1;
         self.context.ticks_until_rewrite = self.context.ticks_until_rewrite.saturating_sub(1);
         for prefix in take(&mut self.awaiting_tick) {
             if self.queues[&prefix].is_idle() {
                 self.queues.remove(&prefix);
             }
-            self.report(&prefix, |queue, _| queue.tick());
+            self.report(&prefix, |queue, context| queue.tick(context));
         }
     }
 

@@ -2,6 +2,7 @@
 //! happen. All promises are checked here, too.
 
 mod crowds;
+mod hedges;
 mod rewrites;
 mod tries;
 

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
+use super::latency::Latency;
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::retry_tokens::{RetryTokens, Throttled};
@@ -33,6 +34,9 @@ pub(super) struct Context {
     pub(super) session_key_revision: Revision,
     /// What is left of the pause after its last rewrite.
     pub(super) ticks_until_rewrite: u32,
+    /// How many ticks have passed. They pause while nothing needs them.
+    pub(super) ticks: u64,
+    latency: Latency,
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
     /// How many more of them may be hedges or retries.
@@ -56,6 +60,8 @@ pub(super) struct Queue {
     requests: BTreeMap<RequestId, Sent>,
     /// Those of them that have to be copied.
     overdue: BTreeSet<RequestId>,
+    /// Those that a caller has hurried, and that are not late yet.
+    postponed: BTreeSet<RequestId>,
     /// Places whose [`Step`] has to be sent.
     due: VecDeque<PlaceId>,
     order: EntryOrder,
@@ -79,6 +85,8 @@ struct EntryOrder {
 /// A request on its way.
 struct Sent {
     request: Arc<Request>,
+    /// How many ticks had passed when it was sent.
+    at_tick: u64,
     /// How many replies may still come.
     attempts: u32,
     has_permit: bool,
@@ -232,6 +240,8 @@ impl Context {
             config: Arc::new(config),
             session_key_revision: 0,
             ticks_until_rewrite: 0,
+            ticks: 0,
+            latency: Latency::default(),
             retry_tokens: RetryTokens::default(),
             throttled: Throttled::default(),
             outputs: Vec::new(),
@@ -276,6 +286,7 @@ impl Queue {
             owners: HashMap::new(),
             requests: BTreeMap::new(),
             overdue: BTreeSet::new(),
+            postponed: BTreeSet::new(),
             due: VecDeque::new(),
             order: EntryOrder::default(),
             line: Line::default(),
@@ -336,20 +347,26 @@ impl Queue {
     pub(super) fn needs_tick(&self) -> bool {
         let has_young = !self.waits.young.is_empty();
         let has_exits = !self.exits.chunks.is_empty() || !self.exits.awaiting_rewrite.is_empty();
-        self.is_idle() || has_young || self.has_read_to_hedge() || has_exits
+        let has_hedges = self.has_read_to_hedge() || !self.postponed.is_empty();
+        self.is_idle() || has_young || has_hedges || has_exits
     }
 
-    pub(super) fn tick(&mut self) {
+    pub(super) fn tick(&mut self, context: &mut Context) {
         self.age_places();
         self.due.shrink_to_fit();
         self.exits.chunks.clear();
         self.age_read();
+        self.hedge_postponed(context);
     }
 
     /// Ends a request. Later replies to its hedges can only cause another deletion.
     fn conclude(&mut self, context: &mut Context, id: RequestId, reply: Reply) {
-        let Sent { request, has_permit, .. } = self.requests.remove(&id).expect("the request is on its way");
+        let Sent { request, at_tick, has_permit, .. } = self.requests.remove(&id).expect("the request is on its way");
         self.overdue.remove(&id);
+        self.postponed.remove(&id);
+        if !matches!(reply, Reply::Failed(_)) {
+            context.latency.note_answer(id, context.ticks - at_tick);
+        }
         let is_deletion = matches!(request.op, Op::Leave { .. });
         if has_permit {
             context.in_flight_permits += 1;
@@ -408,7 +425,7 @@ impl Queue {
             session_key_revision: context.session_key_revision,
             op,
         });
-        self.requests.insert(id, Sent { request: request.clone(), attempts: 1, has_permit });
+        self.requests.insert(id, Sent { request: request.clone(), at_tick: context.ticks, attempts: 1, has_permit });
         context.outputs.push(Output::Send(request));
         id
     }

@@ -795,6 +795,44 @@ fn plain_client() {
     });
 }
 
+/// One session hedges its calls, and makes one about every `interval`. The faults begin a second after the first call.
+fn timed_locks(plan: &mut Plan, route: Route, interval: Millis) -> &mut Plan {
+    plan.replicas = 1;
+    plan.deploys_after = None;
+    plan.service.load = Load::Idle;
+    plan.service.steady = vec![Steady::TimedLocks(interval)].leak();
+    plan.service.steady_until = steady::BEGIN + 10_000;
+    plan.service.route = route;
+    plan.at = 0;
+    if route == Route::Balancer {
+        plan.fault(ALL, LASTING_FAULT, Spread);
+    }
+    plan.later(steady::BEGIN + 1_000).at_most(LeasesLost, 0)
+}
+
+/// The calls take more than half of what etcd can serve. After a stall, they have to wait for in-flight permits.
+#[test]
+fn busy_after_a_stall() {
+    simulate(|plan| {
+        let (each, interval) = fastrand::choice([(2, 7), (3, 10), (4, 14)]).unwrap();
+        let route = fastrand::choice([Route::PlainClient, Route::Balancer]).unwrap();
+        timed_locks(plan, route, interval).fault(ALL, 9_000, Overloaded(each)).fault(ALL, 3_000, Frozen);
+        let recovered = plan.at + 3_000 + 4_000;
+        plan.at_most(LastFailedTry, recovered);
+    });
+}
+
+/// The member keeps nearly all in-flight permits. If hedges come too late to free them, hundreds of the 3,300 calls
+/// fail. With a farther etcd, this rate can be too high even for hedges that do not wait.
+#[test]
+#[ignore = "long"]
+fn busy_beside_a_frozen_member() {
+    simulate(|plan| {
+        plan.round_trip = 2;
+        timed_locks(plan, Route::PlainClient, 3).fault(LAST, 9_000, Frozen).at_most(FailedTries, 100);
+    });
+}
+
 #[test]
 fn chaos() {
     simulate(|plan| {

@@ -50,6 +50,8 @@ pub(crate) enum Figure {
     FailedOpens,
     FailedReads,
     FailedTries,
+    /// When the last steady call with a limit began that has failed.
+    LastFailedTry,
     FailedWrites,
     /// Steady locks that have taken more than 250 ms with their release.
     SlowLocks,

@@ -8,7 +8,7 @@
 //!
 //! | variable | meaning |
 //! |---|---|
-//! | `TENURE_RUNS` | how many seeds each family gets: 1. The fleets get a twentieth |
+//! | `TENURE_RUNS` | how many seeds each family gets: 1. The families `fleet_*` and `busy_*` get a twentieth |
 //! | `TENURE_SEED` | the first of them: 1 |
 //! | `TENURE_REPLAY` | runs this seed of one family. It is the same run only on the same code |
 //! | `TENURE_LOG` | the level of the log in a replay. `trace` shows each request |
@@ -100,7 +100,8 @@ fn run_seed(draw: fn(&mut Plan), seed: u64) {
 /// Prints the mean and the largest value of each figure. Fails if a seed fails, or if too many break a usual bound.
 fn run_family(test: &str) {
     let first = setting("TENURE_SEED").unwrap_or(1);
-    let runs = setting("TENURE_RUNS").unwrap_or(1).div_ceil(if test.contains("::fleet_") { 20 } else { 1 });
+    let is_long = test.contains("::fleet_") || test.contains("::busy_");
+    let runs = setting("TENURE_RUNS").unwrap_or(1).div_ceil(if is_long { 20 } else { 1 });
     let mut values = BTreeMap::<Figure, Vec<(u64, u64)>>::new();
     let mut usual_bounds = BTreeMap::<(Figure, Unlucky), Vec<(bool, u64)>>::new();
     let mut failures = String::new();

@@ -2,7 +2,12 @@
 //!
 //! 1. A request without a token stays due. It is sent when there is one, if it is still needed then.
 //! 2. A deletion costs nothing, and waits for no request that is not on its way.
+//! 3. While no in-flight permit is free, a call can be old although its request was only just sent. A hedge would cost
+//!    a rewrite of the session key, which delays the other calls, so that these are hedged in turn. So the hedge is
+//!    postponed until the request itself is [late](crate::engine::latency).
+//! 4. A postponed hedge is also sent if its caller has given up. Otherwise a member that hangs would keep the permit.
 
+use std::mem::take;
 use std::sync::Arc;
 
 use super::{Context, PendingRead, Queue, Sent};
@@ -25,10 +30,34 @@ impl Queue {
         // A place without a request may wait for the deletion of another key of the session.
         let deletion = || self.requests.values().find(|sent| matches!(sent.request.op, Op::Leave { .. }));
         let Some(Sent { request, .. }) = own.or_else(deletion) else { return };
-        if matches!(request.op, Op::Leave { .. }) {
-            self.hedge(context, request.id);
+        if context.in_flight_permits > 0 {
+            self.ask_for_hedge(context, request.id);
         } else {
-            self.overdue.insert(request.id);
+            self.hedge_when_late(context, request.id);
+        }
+    }
+
+    pub(super) fn hedge_postponed(&mut self, context: &mut Context) {
+        for id in take(&mut self.postponed) {
+            self.hedge_when_late(context, id);
+        }
+    }
+
+    fn hedge_when_late(&mut self, context: &mut Context, id: RequestId) {
+        let age = context.ticks - self.requests[&id].at_tick;
+        if context.latency.is_late(age) {
+            self.ask_for_hedge(context, id);
+        } else {
+            self.postponed.insert(id);
+        }
+    }
+
+    fn ask_for_hedge(&mut self, context: &mut Context, id: RequestId) {
+        self.postponed.remove(&id);
+        if matches!(self.requests[&id].request.op, Op::Leave { .. }) {
+            self.hedge(context, id);
+        } else {
+            self.overdue.insert(id);
         }
     }
 
