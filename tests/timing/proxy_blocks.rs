@@ -150,10 +150,9 @@ async fn the_proxies_of_the_guide_take_members_back_at_once() -> TestResult {
         assert!(!answers(&proxy.endpoint).await);
     }
 
-    for port in &ports {
-        let listener = TcpListener::bind(port.address).await?.into_std()?;
-        tokio::spawn(proxy::serve(listener, etcd.endpoints()[0].parse()?, |_| ready(Link::new())));
-    }
+    // HAProxy checks the members in turn. By default, it has just checked this one.
+    let listener = TcpListener::bind(ports[1].address).await?.into_std()?;
+    tokio::spawn(proxy::serve(listener, etcd.endpoints()[0].parse()?, |_| ready(Link::new())));
     let begun = Instant::now();
     let delays = join_all(blocks.iter().zip(&proxies).map(async |(block, proxy)| {
         until("etcd answers", async || answers(&proxy.endpoint).await).await;
