@@ -22,7 +22,7 @@
 pub(crate) mod batch;
 #[cfg(all(test, feature = "fake"))]
 mod cases;
-mod latency;
+pub(crate) mod latency;
 mod line;
 pub(crate) mod messages;
 mod queue;
@@ -37,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 
+use self::latency::Distance;
 use self::line::Absence;
 use self::messages::{EngineConfig, HandOff, LockRequest, Notice, Output, PlaceId, Reply, Request};
 use self::queue::{Context, Queue};
@@ -100,10 +101,10 @@ impl Engine {
         self.report(key, |queue, context| queue.release(context, place, hand_off));
     }
 
-    /// Asks to hedge the request of a place, because a member may hang. The first answer counts. If no in-flight
-    /// permit is free, the hedge waits until the request is late.
-    pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key) {
-        self.report(key, |queue, context| queue.hurry(context, place));
+    /// Asks to hedge the request of a place, because a member may hang. The first answer counts. If etcd is near and
+    /// no in-flight permit is free, the hedge is postponed.
+    pub(crate) fn hurry(&mut self, place: PlaceId, key: &Key, distance: Distance) {
+        self.report(key, |queue, context| queue.hurry(context, place, distance));
     }
 
     /// An outage delays a place. No later waiter of its queue enters before it.

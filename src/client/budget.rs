@@ -30,11 +30,13 @@
 //! | `transport/links.rs` | whether a request that was never sent goes to another member, without a token |
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
+use crate::engine::latency::Distance;
 use crate::engine::retry_tokens::{RetryKind, RetryTokens};
 use crate::error::CallError;
 use crate::sync::lock;
@@ -44,6 +46,9 @@ use crate::transport::Caller;
 /// gone to a member that hangs, before the connection to it counted as silent.
 const LATE_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 
+/// etcd is near if it has ever answered so soon. Load only adds to the time of an answer.
+const NEAR_THRESHOLD: Duration = Duration::from_millis(25);
+
 #[derive(Debug)]
 pub(crate) struct Budget {
     balance: Mutex<Balance>,
@@ -52,6 +57,7 @@ pub(crate) struct Budget {
     refilled: Notify,
     /// When the latest call was sent that etcd has answered.
     answered: watch::Sender<Option<Instant>>,
+    is_near: AtomicBool,
     pub(crate) caller: Caller,
 }
 
@@ -92,13 +98,18 @@ impl Budget {
             slow_period,
             refilled: Notify::new(),
             answered: watch::Sender::new(None),
+            is_near: AtomicBool::new(false),
             caller: Caller::default(),
         }
     }
 
     /// Accounts for the end of a call.
     pub(super) fn count<T>(&self, sent: Instant, outcome: &Result<T, CallError>) {
-        let is_prompt = sent.elapsed() <= LATE_CALL_THRESHOLD;
+        let took = sent.elapsed();
+        if outcome.is_ok() && took <= NEAR_THRESHOLD {
+            self.is_near.store(true, Relaxed);
+        }
+        let is_prompt = took <= LATE_CALL_THRESHOLD;
         let shows_no_load = match outcome {
             Ok(_) => is_prompt,
             // etcd has not worked on a request that has never left or was lost, or that it has refused for lack of a
@@ -119,6 +130,10 @@ impl Budget {
         if outcome.is_ok() {
             self.answered.send_modify(|latest| *latest = Some(sent).max(*latest));
         }
+    }
+
+    pub(crate) fn distance(&self) -> Distance {
+        if self.is_near.load(Relaxed) { Distance::Near } else { Distance::Far }
     }
 
     /// Completes when etcd has answered a call that was sent later than `sent`.
@@ -208,6 +223,22 @@ mod tests {
                 let hedges = spend(&budget, RetryKind::Hedge);
                 assert_eq!((hedges, spend(&budget, RetryKind::Retry)), expected, "{outcome:?} after {takes:?}");
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn etcd_is_near_once_it_has_answered_quickly() {
+        let budget = Budget::new(Duration::from_secs(5));
+        for (millis, outcome, distance) in [
+            (100, Ok(()), Distance::Far),
+            (0, Err(CallError::TimedOut), Distance::Far),
+            (2, Ok(()), Distance::Near),
+            (300, Ok(()), Distance::Near),
+        ] {
+            let sent = Instant::now();
+            sleep(Duration::from_millis(millis)).await;
+            budget.count(sent, &outcome);
+            assert_eq!(budget.distance(), distance, "{outcome:?} after {millis} ms");
         }
     }
 

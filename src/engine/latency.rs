@@ -8,8 +8,16 @@ use super::messages::RequestId;
 /// Ticks are coarse, so an answer that takes 1 ms can count as one tick, and one that takes 49 ms as none.
 const MARGIN: u64 = 2;
 
-/// A request is late after 1 s, even if the last answer has waited out a stall.
+/// A request is late after 1 s of ticks, even if the last answer has waited out a stall.
 const LONGEST_WAIT: u64 = 20;
+
+/// How far away etcd is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Distance {
+    Near,
+    /// Each request keeps its permit for long. Beside a member that hangs, the session cannot afford a late hedge.
+    Far,
+}
 
 /// The time that the newest answered request has taken.
 #[derive(Default)]

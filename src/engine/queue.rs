@@ -60,7 +60,7 @@ pub(super) struct Queue {
     requests: BTreeMap<RequestId, Sent>,
     /// Those of them that have to be copied.
     overdue: BTreeSet<RequestId>,
-    /// Those that a caller has hurried, and that are not late yet.
+    /// Requests that a caller has hurried, and that are not late yet.
     postponed: BTreeSet<RequestId>,
     /// Places whose [`Step`] has to be sent.
     due: VecDeque<PlaceId>,

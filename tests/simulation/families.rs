@@ -810,12 +810,13 @@ fn timed_locks(plan: &mut Plan, route: Route, interval: Millis) -> &mut Plan {
     plan.later(steady::BEGIN + 1_000).at_most(LeasesLost, 0)
 }
 
-/// The calls take more than half of what etcd can serve. After a stall, they have to wait for in-flight permits.
+/// The calls take more than half of what a nearby etcd can serve. After a stall, they have to wait for in-flight permits.
 #[test]
 fn busy_after_a_stall() {
     simulate(|plan| {
         let (each, interval) = fastrand::choice([(2, 7), (3, 10), (4, 14)]).unwrap();
         let route = fastrand::choice([Route::PlainClient, Route::Balancer]).unwrap();
+        plan.round_trip = plan.round_trip.min(10);
         timed_locks(plan, route, interval).fault(ALL, 9_000, Overloaded(each)).fault(ALL, 3_000, Frozen);
         let recovered = plan.at + 3_000 + 4_000;
         plan.at_most(LastFailedTry, recovered);

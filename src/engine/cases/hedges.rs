@@ -56,6 +56,13 @@ fn a_late_request_is_hedged_at_once() {
 }
 
 #[test]
+fn with_a_distant_etcd_a_request_is_hedged_at_once() {
+    let mut world = after_an_answer(2);
+    play(&mut world, &[HurryFar(2)]);
+    assert_eq!(ticks_until_hedge(&mut world), 0);
+}
+
+#[test]
 fn with_a_free_permit_a_request_is_hedged_at_once_and_not_again_later() {
     let mut world = with_permits(2);
     play(&mut world, &[Acquire(0, Wait), Acquire(2, Wait), Hurry(2), Advance(0), Advance(0), Hurry(2)]);

@@ -3,14 +3,15 @@
 //! 1. A request without a token stays due. It is sent when there is one, if it is still needed then.
 //! 2. A deletion costs nothing, and waits for no request that is not on its way.
 //! 3. While no in-flight permit is free, a call can be old although its request was only just sent. A hedge would cost
-//!    a rewrite of the session key, which delays the other calls, so that these are hedged in turn. So the hedge is
-//!    postponed until the request itself is [late](crate::engine::latency).
+//!    a rewrite of the session key, which delays the other calls, so that these are hedged in turn. So if etcd is
+//!    near, the hedge waits until the request itself is [late](crate::engine::latency), or is hurried with a free permit.
 //! 4. A postponed hedge is also sent if its caller has given up. Otherwise a member that hangs would keep the permit.
 
 use std::mem::take;
 use std::sync::Arc;
 
 use super::{Context, PendingRead, Queue, Sent};
+use crate::engine::latency::Distance;
 use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
 use crate::engine::retry_tokens::RetryKind;
 
@@ -19,7 +20,7 @@ use crate::engine::retry_tokens::RetryKind;
 const TICKS_UNTIL_HEDGE: [u32; 4] = [6, 12, 24, 48];
 
 impl Queue {
-    pub(in crate::engine) fn hurry(&mut self, context: &mut Context, id: PlaceId) {
+    pub(in crate::engine) fn hurry(&mut self, context: &mut Context, id: PlaceId, distance: Distance) {
         let Some(place) = self.places.get(&id) else { return };
         let is_its_own = |request: &Request| match &request.op {
             Op::Leave { keys, .. } => keys.contains(&place.key),
@@ -30,7 +31,7 @@ impl Queue {
         // A place without a request may wait for the deletion of another key of the session.
         let deletion = || self.requests.values().find(|sent| matches!(sent.request.op, Op::Leave { .. }));
         let Some(Sent { request, .. }) = own.or_else(deletion) else { return };
-        if context.in_flight_permits > 0 {
+        if context.in_flight_permits > 0 || distance == Distance::Far {
             self.ask_for_hedge(context, request.id);
         } else {
             self.hedge_when_late(context, request.id);

@@ -4,6 +4,7 @@ use super::etcd;
 use super::stream::StreamState;
 use super::world::{CLUSTER_ID, Packet, World};
 use crate::engine::Engine;
+use crate::engine::latency::Distance;
 use crate::engine::messages::{Failure, HandOff, Notice, Op, Reply, WaitMode};
 use crate::engine::retry_tokens::RetryTokens;
 use crate::name::{Revision, session_key};
@@ -15,6 +16,8 @@ pub(in crate::engine) enum Event {
     Acquire(usize, WaitMode),
     Release(usize, HandOff),
     Hurry(usize),
+    /// The same with a distant etcd.
+    HurryFar(usize),
     KeepOrder(usize),
     /// A holder deletes its key with a transaction of its own, as in a transfer.
     Resign(usize),
@@ -73,9 +76,12 @@ impl World {
         self.tell(|| format!("{event:?}"));
         match event {
             Event::Acquire(t, mode) => self.can_acquire(t).then(|| self.acquire(t, mode))?,
-            Event::Release(t, _) | Event::Hurry(t) | Event::KeepOrder(t) | Event::Resign(t) | Event::DeleteKey(t) => {
-                self.of_place(t, event)?
-            }
+            Event::Release(t, _)
+            | Event::Hurry(t)
+            | Event::HurryFar(t)
+            | Event::KeepOrder(t)
+            | Event::Resign(t)
+            | Event::DeleteKey(t) => self.of_place(t, event)?,
             Event::Advance(p) | Event::Fail(p, _) | Event::Delay(p) => self.of_packet(p, event)?,
             Event::Tick(s) => self.report(s, Engine::tick),
             Event::Share(s, refusal) => self.share(s, refusal)?,
@@ -159,7 +165,8 @@ impl World {
                 self.report(s, |engine| engine.release(id, &key, hand_off));
             }
             Event::KeepOrder(_) => self.report(s, |engine| engine.keep_order(id, &key)),
-            Event::Hurry(_) => self.report(s, |engine| engine.hurry(id, &key)),
+            Event::Hurry(_) => self.report(s, |engine| engine.hurry(id, &key, Distance::Near)),
+            Event::HurryFar(_) => self.report(s, |engine| engine.hurry(id, &key, Distance::Far)),
             _ => {
                 let created = etcd::created(&self.etcd, &key)?;
                 self.ledger.taken.push((key.clone(), created));

@@ -118,7 +118,7 @@ impl Claim {
 
     /// Does the same, and fails after `limit`. A member may hang, so it hedges its request. The first hedge goes after
     /// half of the time that is left, and each further one after a quarter. No pause exceeds that share of a call's
-    /// limit.
+    /// limit. A busy engine may postpone a hedge.
     pub(crate) async fn reach_within(&mut self, goal: Progress, limit: Duration) -> Result<bool> {
         let Some(until) = Instant::now().checked_add(limit) else { return self.reach(goal).await };
         let mut share = 2;
@@ -138,7 +138,10 @@ impl Claim {
                 }
                 (Err(_), Some(place)) if self.session.core().budget.caller.can_hedge() => {
                     let core = self.session.core();
-                    core.report_under(Some(&place.lease), |running| running.engine.hurry(place.id, &place.key));
+                    let distance = core.budget.distance();
+                    core.report_under(Some(&place.lease), |running| {
+                        running.engine.hurry(place.id, &place.key, distance)
+                    });
                 }
                 (Err(_), _) => {}
             }
