@@ -30,7 +30,8 @@ async fn nginx_that_keeps_connections(member: &str) -> TestResult<WebProxy> {
     Ok(Program::Nginx.start(&format!("{upstream} {server}")).await?)
 }
 
-/// The recovery needs spare processor time. Behind nginx, calls go on failing if the steady load takes nearly all.
+/// With a distant etcd, as here, the recovery needs spare processor time. Without it, hedged calls can go on failing.
+/// The simulation's `busy_after_a_stall` has a nearby etcd, which needs none.
 #[tokio::test]
 #[ignore = "measures time"]
 async fn steady_callers_succeed_again_after_a_stall() -> TestResult {
