@@ -21,12 +21,12 @@ pub(crate) enum Distance {
 
 /// The time that the newest answered request has taken.
 #[derive(Default)]
-pub(super) struct Latency {
+pub(super) struct AnswerTime {
     request: RequestId,
     ticks: u64,
 }
 
-impl Latency {
+impl AnswerTime {
     /// Ignores an answer that a later request has overtaken. It shows only that one member is slow.
     pub(super) fn note_answer(&mut self, request: RequestId, ticks: u64) {
         if request > self.request {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use super::latency::Latency;
+use super::latency::AnswerTime;
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
 use super::retry_tokens::{RetryTokens, Throttled};
@@ -36,7 +36,7 @@ pub(super) struct Context {
     pub(super) ticks_until_rewrite: u32,
     /// How many ticks have passed. They pause while nothing needs them.
     pub(super) ticks: u64,
-    latency: Latency,
+    latency: AnswerTime,
     /// How many more requests may be sent.
     pub(super) in_flight_permits: usize,
     /// How many more of them may be hedges or retries.
@@ -241,7 +241,7 @@ impl Context {
             session_key_revision: 0,
             ticks_until_rewrite: 0,
             ticks: 0,
-            latency: Latency::default(),
+            latency: AnswerTime::default(),
             retry_tokens: RetryTokens::default(),
             throttled: Throttled::default(),
             outputs: Vec::new(),
