@@ -117,7 +117,12 @@ impl Program {
         let dir = tempfile::tempdir()?;
         let port = Port::reserve()?;
         let endpoint = port.address.to_string();
-        fs::write(dir.path().join("configuration"), configuration.replace(LISTEN, &endpoint))?;
+        let mut configuration = configuration.to_owned();
+        // The port of a member can begin with the same digits.
+        for end in [' ', ';', '\n'] {
+            configuration = configuration.replace(&format!("{LISTEN}{end}"), &format!("{endpoint}{end}"));
+        }
+        fs::write(dir.path().join("configuration"), configuration)?;
         let mut process = Process { child: self.command(dir.path())?.spawn()?, ends_by };
         while TcpStream::connect(&endpoint).await.is_err() {
             if let Some(status) = process.child.try_wait()? {
