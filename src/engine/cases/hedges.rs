@@ -22,7 +22,7 @@ fn after_an_answer(ticks: usize) -> World {
 fn ticks_until_hedge(world: &mut World) -> usize {
     let mut ticks = 0;
     while !world.packets.iter().any(|packet| packet.request.is_hedge) {
-        world.report(0, |engine| assert!(engine.needs_tick()));
+        world.report(0, |engine| assert!(engine.needs_tick() && ticks < 100, "no hedge comes"));
         play(world, &[Tick(0)]);
         ticks += 1;
     }
