@@ -216,6 +216,53 @@ async fn a_quiet_job_keeps_its_slot_for_a_month_and_prints_nothing() -> TestResu
     .await
 }
 
+/// Calls the slot twice, with `flag`. Returns the standard error of the run and of the skip.
+async fn run_and_skip(world: &World, flag: &str, slot: &str) -> TestResult<Vec<String>> {
+    let mut said = Vec::new();
+    for printed in [format!("{slot}\n"), String::new()] {
+        let ended = output(tenure(world, &["once", flag, "report", slot, "--", "printenv", "TENURE_SLOT"])).await?;
+        assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+        assert_eq!(String::from_utf8(ended.stdout)?, printed);
+        said.push(String::from_utf8(ended.stderr)?);
+    }
+    let record = format!("~session/once/report/{}", slot.replace('%', "%25"));
+    assert!(world.keys(&record).await.contains(&record));
+    Ok(said)
+}
+
+/// A pod's `args` and systemd's `ExecStart` pass through no shell, so such a slot is the same each night.
+#[tokio::test]
+async fn a_slot_that_nobody_has_expanded_runs_once_and_always_gets_a_warning() -> TestResult {
+    on_etcd(async |world: &World| {
+        for slot in ["$(date -u +%F)", "${DAY}", "$DAY", "5$-$_day", "`date`", "night-{{ ds }}"] {
+            for said in run_and_skip(world, "--quiet", slot).await? {
+                assert_eq!(said.lines().count(), 1, "{slot}: {said}");
+                assert!(said.contains(slot) && said.contains("unexpanded") && said.contains("sh -c"), "{said}");
+            }
+        }
+
+        let slot = r#"$(date "+\%F")"#;
+        for said in run_and_skip(world, "--json", slot).await? {
+            let events: Vec<Value> = said.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+            assert_eq!(events[0]["event"], "note");
+            assert!(events[0]["message"].as_str().is_some_and(|message| message.contains(slot)), "{said}");
+        }
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_ordinary_slot_gets_no_warning() -> TestResult {
+    on_etcd(async |world: &World| {
+        for slot in ["2026-11-27", "2026-11-27T03:00:00Z", "monday", "v1.2", "50%", "$5 (US$)", "it`s", "{a:{b}}"] {
+            assert_eq!(run_and_skip(world, "--quiet", slot).await?, ["", ""], "{slot}");
+        }
+        forget_all(world).await
+    })
+    .await
+}
+
 #[tokio::test]
 async fn lists_read_no_records_of_jobs() -> TestResult {
     let world = World::start().await?;

@@ -7,6 +7,7 @@
 //! | [`session`], [`limit`] | Who opens and closes the session, and how long may etcd take? |
 //! | [`ahead`] | Whom does a message name while the command waits? |
 //! | [`claim`], [`schedule`] | What do `once --try` and `once --every` add? |
+//! | [`slot`] | Which slots of `once` get a warning? |
 //! | [`check`], [`listener`] | What does `elect --check` answer, and to how many connections? |
 //! | [`group`] | What do `join`, `members` and `partitions` do? |
 //! | [`observe`], [`reap`], [`revoke`] | What do the subcommands of these names do? |
@@ -27,4 +28,5 @@ pub(crate) mod revoke;
 mod schedule;
 pub(crate) mod serve;
 mod session;
+mod slot;
 pub(crate) mod top;

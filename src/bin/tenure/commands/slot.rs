@@ -1,0 +1,24 @@
+//! Warns of a slot that a shell or a template should have expanded. Such a job passes its first test, and is then
+//! skipped with exit code 0.
+
+use crate::output::Output;
+
+/// How a substitution begins and ends.
+const DELIMITERS: [(&str, &str); 4] = [("$(", ")"), ("${", "}"), ("`", "`"), ("{{", "}}")];
+
+/// Ignores `--quiet`, because nothing else shows this mistake there.
+pub(super) fn warn_if_unexpanded(job: &str, slot: &str, output: Output) {
+    if looks_unexpanded(slot) {
+        output.note(format_args!(
+            "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it, so it never changes, and \
+             later runs are skipped. Let a shell compute the slot, in a script or with `sh -c`, and do not put the \
+             slot in single quotes"
+        ));
+    }
+}
+
+fn looks_unexpanded(slot: &str) -> bool {
+    let is_enclosed = |(begin, end)| slot.split_once(begin).is_some_and(|(_, rest)| rest.contains(end));
+    let is_variable = |name: &str| name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
+    DELIMITERS.into_iter().any(is_enclosed) || slot.split('$').skip(1).any(is_variable)
+}
