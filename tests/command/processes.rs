@@ -9,7 +9,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{ChildStderr, ChildStdin, Command};
 
-use crate::cli::code;
+use crate::cli::{code, output};
 use crate::common::command::{Running, program, tenure};
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy::Mode;
@@ -422,6 +422,28 @@ async fn each_tenure_ends_the_processes_of_its_own_command() -> TestResult {
         assert!(lives(&bystander));
         beside.running.signal("-TERM").await?;
         beside.running.ends_with(143).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
+/// "No such file or directory" alone reads as if the command were missing.
+#[tokio::test]
+async fn a_missing_proc_is_named() -> TestResult {
+    let unshare = ["--mount", "sh", "-c", "mount -t tmpfs none /proc && exec \"$@\"", "sh"];
+    if !Command::new("unshare").args(unshare).arg("true").status().await.is_ok_and(|status| status.success()) {
+        crate::common::skip("this user may not make a mount namespace");
+        return Ok(());
+    }
+    on_etcd(async |world: &World| {
+        for line in ["lock name", "elect name value", "once name monday", "join name value"] {
+            let mut command = program("unshare", world, &unshare);
+            command.arg(TENURE).args(line.split(' ')).args(["--", "true"]);
+            let ended = output(command).await?;
+            let said = String::from_utf8(ended.stderr)?;
+            assert!(ended.status.code() == Some(1) && said.contains("mount /proc"), "{line}: {said}");
+            assert_eq!(world.keys("name/").await, [""; 0]);
+        }
         forget_all(world).await
     })
     .await

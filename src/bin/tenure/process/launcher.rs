@@ -22,10 +22,21 @@ const ASKED: &str = "__exec-as-child-of";
 
 /// A command that runs this very program, even if its file was replaced meanwhile.
 pub(crate) fn this_program() -> io::Result<Command> {
-    let this = if cfg!(target_os = "linux") { PathBuf::from("/proc/self/exe") } else { env::current_exe()? };
-    let mut command = Command::new(this);
+    let mut command = Command::new(own_path()?);
     command.arg0("tenure");
     Ok(command)
+}
+
+fn own_path() -> io::Result<PathBuf> {
+    if !cfg!(target_os = "linux") {
+        return env::current_exe();
+    }
+    let link = PathBuf::from("/proc/self/exe");
+    // The error of `spawn` names no file, and reads as if the user's command were missing.
+    if link.read_link().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+        return Err(io::Error::other("/proc/self/exe is missing: mount /proc, which `tenure` needs to run a command"));
+    }
+    Ok(link)
 }
 
 /// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that
