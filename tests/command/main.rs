@@ -13,6 +13,7 @@ mod guide;
 mod jobs;
 mod kine;
 mod late_helper;
+mod leaders_child;
 mod log_recipe;
 mod messages;
 mod namespaces;
