@@ -133,6 +133,9 @@ pub(crate) enum Action {
     /// ended, and return 0 without running it. If CMD fails, is told to end, or its machine crashes, the next one runs
     /// it.
     ///
+    /// Your shell runs pipes, `>` and `&&` outside the lock, also on the machines that skip the slot. Put them into a
+    /// script, and make that script CMD.
+    ///
     /// With --at-most-once, later callers return 0 at once, while CMD still runs. So in `tenure once ... && ./serve`,
     /// the server does not wait for CMD. To wait, run `tenure lock JOB -- true` in between. That does not tell
     /// whether CMD has succeeded.
