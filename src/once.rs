@@ -115,8 +115,9 @@ impl Once {
     /// In a [schedule](Self::every), this time begins when the next slot is due, and the default is one hour.
     /// With [`at_most_once`](Self::at_most_once), it must be longer than a run.
     ///
-    /// **If a slot's name recurs, this time must end before that.** It usually counts from the end of the run, so
-    /// with the default, a slot `monday` runs only every second week. Give it at most 6 days.
+    /// **Put the date into a slot's name.** If a name has to recur, set this time to half the period, because it
+    /// usually counts from the end of the last run. With the default, a slot `monday` runs only every second week. With
+    /// 6 days, a repeat on Tuesday skips the next Monday.
     ///
     /// A slot costs etcd one small key and one lease for this time. After a restart of etcd,
     /// [the clocks decide](crate::guide::jobs#how-long-a-slot-is-remembered).
