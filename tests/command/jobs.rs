@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime};
 use super::cli::{code, json_of, output};
 use super::fleet::{first_note, forget_all};
 use super::shown::{is_served, rows, serve};
-use crate::common::command::{Running, tenure};
+use crate::common::command::{Running, program, tenure};
 use crate::common::mesh::Mesh;
+use crate::common::tools::TENURE;
 use crate::common::{TestResult, World, equals, get, on_etcd, until};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
@@ -247,6 +248,20 @@ async fn a_slot_that_nobody_has_expanded_runs_once_and_always_gets_a_warning() -
             assert_eq!(events[0]["event"], "note");
             assert!(events[0]["message"].as_str().is_some_and(|message| message.contains(slot)), "{said}");
         }
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_line_that_the_warning_advises_makes_the_date_the_slot() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (_, warning) = code(world, &["once", "--quiet", "report", "$DAY", "--", "true"]).await?;
+        let (_, line) = warning.rsplit_once(": ").ok_or("no advice")?;
+        assert!(!line.contains('%'), "systemd and cron would change {line}");
+        let line = line.replace("CMD", "printenv TENURE_SLOT").replace("tenure", &format!("\"{TENURE}\""));
+        let slot = String::from_utf8(output(program("sh", world, &["-c", &line])).await?.stdout)?;
+        assert!(humantime::parse_rfc3339(&format!("{}T00:00:00Z", slot.trim())).is_ok(), "{slot}");
         forget_all(world).await
     })
     .await

@@ -6,13 +6,15 @@ use crate::output::Output;
 /// How a substitution begins and ends.
 const DELIMITERS: [(&str, &str); 4] = [("$(", ")"), ("${", "}"), ("`", "`"), ("{{", "}}")];
 
+/// Has no `%`, which systemd and cron replace. Without `exec`, the shell of a pod would not pass SIGTERM on.
+const CURE: &str = r#"sh -c 'exec tenure once JOB "$(date -u -I)" -- CMD'"#;
+
 /// Ignores `--quiet`, because nothing else shows this mistake there.
 pub(super) fn warn_if_unexpanded(job: &str, slot: &str, output: Output) {
     if looks_unexpanded(slot) {
         output.note(format_args!(
-            "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it, so it never changes, and \
-             later runs are skipped. Let a shell compute the slot, in a script or with `sh -c`, and do not put the \
-             slot in single quotes"
+            "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it. While it stays the \
+             same, later runs are skipped. Let a shell compute it, for a daily job with: {CURE}"
         ));
     }
 }
