@@ -12,7 +12,6 @@ use block_macro::block;
 use futures_util::future::try_join_all;
 use tempfile::{NamedTempFile, TempDir};
 use tenure::SessionBuilder;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::common::command::Running;
