@@ -10,6 +10,7 @@ mod leading;
 mod partitions;
 mod priority;
 mod registration;
+mod rejoining;
 mod replay;
 mod replicas;
 mod resigned;
