@@ -13,7 +13,7 @@ use tenure::{Guard, Health, Member, Session};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::common::mesh::{ENVOY, Fate, Mesh, Requests, Sickness, Symptom, TXN};
-use crate::common::{TestResult, World, on, on_etcd, opened, secured, soon, until};
+use crate::common::{TestResult, World, equals, on, on_etcd, opened, secured, soon, until};
 
 const TTL: Duration = Duration::from_secs(3);
 const GROUP: &str = "workers";
@@ -221,6 +221,21 @@ async fn a_member_comes_back_after_more_lost_leases_than_a_transaction_has_opera
         until_moved(world, &replica.session).await;
         assert_eq!(history(world, joined).await?, ["a"]);
         replica.close(world).await
+    })
+    .await
+}
+
+/// The old name makes the request larger than the one with which the member has joined.
+#[tokio::test]
+async fn a_member_comes_back_although_its_request_has_no_room_for_the_old_name() -> TestResult {
+    on(Etcd::start_with(&["--max-request-bytes=7500"]), async |world: &World| {
+        let session = world.session().await?;
+        // A request to join has the name three times.
+        let group = session.group("n".repeat(2_000));
+        let _member = group.join("a").await?;
+        world.client().lease_revoke(session.lease_id()).await?;
+        equals("members", 1, async || group.members().await.expect("etcd answers").len()).await;
+        Ok(())
     })
     .await
 }
