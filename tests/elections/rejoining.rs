@@ -11,8 +11,9 @@ use tenure::etcd_client::{Client, EventType, GetOptions, WatchOptions};
 use tenure::testing::Etcd;
 use tenure::{Guard, Health, Member, Session};
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
 
-use crate::common::mesh::{ENVOY, Fate, Mesh, Requests, Sickness, Symptom, TXN};
+use crate::common::mesh::{ENVOY, Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
 use crate::common::{TestResult, World, equals, on, on_etcd, opened, secured, soon, until};
 
 const TTL: Duration = Duration::from_secs(3);
@@ -59,13 +60,12 @@ impl Replica {
         self.proxy.suffer(Sickness::default());
     }
 
-    /// Answers all transactions with an error that leaves their outcome unknown.
-    fn fail_transactions(&self, fate: fn() -> Fate) {
+    fn fail_transactions(&self, says: Says, fate: fn() -> Fate) {
         let failures = self.failures.clone();
         self.proxy.follow(move |path| match path {
             TXN => {
                 failures.fetch_add(1, Ordering::SeqCst);
-                Some((ENVOY, fate()))
+                Some((says, fate()))
             }
             TIME_TO_LIVE => Some((ENVOY, Fate::Dropped)),
             _ => None,
@@ -171,7 +171,7 @@ async fn a_member_is_listed_once_although_the_replies_to_its_moves_are_lost() ->
     on_etcd(async |world: &World| {
         let replica = Replica::start(world).await?;
         let (member, joined) = replica.join("a").await?;
-        replica.fail_transactions(|| Fate::Passed);
+        replica.fail_transactions(ENVOY, || Fate::Passed);
         for _ in 0..2 {
             replica.lose_lease().await;
             until_moved(world, &replica.session).await;
@@ -189,7 +189,7 @@ async fn updates_during_the_move_reach_the_one_key() -> TestResult {
     on_etcd(async |world: &World| {
         let replica = Replica::start(world).await?;
         let (member, joined) = replica.join("a").await?;
-        replica.fail_transactions(|| Fate::Dropped);
+        replica.fail_transactions(ENVOY, || Fate::Dropped);
         assert!(member.update("b").now_or_never().is_none());
         replica.lose_lease().await;
         replica.next_failure().await;
@@ -203,13 +203,42 @@ async fn updates_during_the_move_reach_the_one_key() -> TestResult {
     .await
 }
 
+async fn leave_during_the_move(says: Says) -> TestResult {
+    on_etcd(async |world: &World| {
+        let replica = Replica::start(world).await?;
+        let (member, joined) = replica.join("a").await?;
+        replica.fail_transactions(says, || Fate::Dropped);
+        replica.lose_lease().await;
+        replica.next_failure().await;
+
+        let recovery = async {
+            // One of these can still be the move.
+            replica.next_failure().await;
+            replica.next_failure().await;
+            replica.pass_transactions();
+        };
+        let (left, ()) = tokio::join!(member.leave(), recovery);
+        left?;
+        assert_eq!(history(world, joined).await?, ["a", ""]);
+        replica.close(world).await
+    })
+    .await
+}
+
+/// The first answer leaves it open whether the new key exists. The second proves that it does not.
+#[tokio::test]
+async fn a_member_that_leaves_during_the_move_is_gone() -> TestResult {
+    leave_during_the_move(ENVOY).await?;
+    leave_during_the_move(Says::Status(Code::Unavailable, "etcdserver: no leader")).await
+}
+
 /// A transaction that deleted the keys of all these leases would be refused for ever.
 #[tokio::test]
 async fn a_member_comes_back_after_more_lost_leases_than_a_transaction_has_operations() -> TestResult {
     on(Etcd::start_with(&["--max-txn-ops=3"]), async |world: &World| {
         let replica = Replica::start(world).await?;
         let (_member, joined) = replica.join("a").await?;
-        replica.fail_transactions(|| Fate::Dropped);
+        replica.fail_transactions(ENVOY, || Fate::Dropped);
         replica.lose_lease().await;
         for _ in 0..4 {
             replica.next_failure().await;
