@@ -173,6 +173,18 @@ impl Mesh {
         *self.sidecar.plan.lock().expect("no plan panics") = Box::new(move |request| plan(request.uri().path()));
     }
 
+    /// Passes health checks on, so that the connection goes on using the member.
+    pub(crate) fn follow_unless_health_check(
+        &self,
+        mut plan: impl FnMut(&str) -> Option<(Says, Fate)> + Send + 'static,
+    ) {
+        *self.sidecar.plan.lock().expect("no plan panics") =
+            Box::new(move |request| match request.extensions().get() {
+                Some(HealthCheck) => None,
+                None => plan(request.uri().path()),
+            });
+    }
+
     /// Lets some kinds of request fail from now on, also on the streams that are open.
     pub(crate) fn suffer(&self, sickness: Sickness) {
         self.sidecar.sickness.send_replace(sickness);
@@ -199,10 +211,7 @@ impl Mesh {
 
     pub(crate) fn answer_next_txn(&self, says: Says, fate: Fate) {
         let mut once = Some((says, fate));
-        let is_meant =
-            |request: &Request| request.uri().path() == TXN && request.extensions().get::<HealthCheck>().is_none();
-        *self.sidecar.plan.lock().expect("no plan panics") =
-            Box::new(move |request| once.take_if(|_| is_meant(request)));
+        self.follow_unless_health_check(move |path| once.take_if(|_| path == TXN));
     }
 }
 

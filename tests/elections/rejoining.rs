@@ -52,17 +52,20 @@ impl Replica {
         Ok((member, group.members().await?[0].joined()))
     }
 
-    /// Holds the renewals back until the session has a new lease.
+    /// Holds the renewals back until the session gives its lease up. Returns when it has a new one.
     async fn lose_lease(&self) {
         let lost = self.session.lease_id();
+        let has_new_lease = || self.session.lease_id() != lost;
+        let has_no_lease = || matches!(*self.session.health().borrow(), Health::Lost(_));
         self.proxy.suffer(Sickness { kinds: vec![Requests::Renewals], symptom: Symptom::Silence });
-        until("it has a new lease", async || self.session.lease_id() != lost).await;
+        until("the lease is lost", async || has_no_lease() || has_new_lease()).await;
         self.proxy.suffer(Sickness::default());
+        until("it has a new lease", async || has_new_lease()).await;
     }
 
     fn fail_transactions(&self, says: Says, fate: fn() -> Fate) {
         let failures = self.failures.clone();
-        self.proxy.follow(move |path| match path {
+        self.proxy.follow_unless_health_check(move |path| match path {
             TXN => {
                 failures.fetch_add(1, Ordering::SeqCst);
                 Some((says, fate()))
