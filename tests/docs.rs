@@ -99,7 +99,6 @@ fn every_block_is_compiled_run_or_compared() -> TestResult {
     let tests = [
         "tests/changes/versions.rs",
         "tests/command/guide.rs",
-        "tests/command/leaders_child.rs",
         "tests/command/log_recipe.rs",
         "tests/blocks/tests/guide.rs",
     ];

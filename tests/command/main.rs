@@ -13,7 +13,6 @@ mod guide;
 mod jobs;
 mod kine;
 mod late_helper;
-mod leaders_child;
 mod log_recipe;
 mod messages;
 mod namespaces;
