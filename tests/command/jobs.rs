@@ -257,7 +257,8 @@ async fn a_slot_that_nobody_has_expanded_runs_once_and_always_gets_a_warning() -
 async fn the_line_that_the_warning_advises_makes_the_date_the_slot() -> TestResult {
     on_etcd(async |world: &World| {
         let (_, warning) = code(world, &["once", "--quiet", "report", "$DAY", "--", "true"]).await?;
-        let (_, line) = warning.rsplit_once(": ").ok_or("no advice")?;
+        let (advice, line) = warning.rsplit_once(": ").ok_or("no advice")?;
+        assert!(advice.contains("whose time is in UTC"), "under a local timer, summer time costs a night: {advice}");
         assert!(!line.contains('%'), "systemd and cron would change {line}");
         let line = line.replace("CMD", "printenv TENURE_SLOT").replace("tenure", &format!("\"{TENURE}\""));
         let slot = String::from_utf8(output(program("sh", world, &["-c", &line])).await?.stdout)?;

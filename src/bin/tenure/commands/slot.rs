@@ -14,7 +14,7 @@ pub(super) fn warn_if_unexpanded(job: &str, slot: &str, output: Output) {
     if looks_unexpanded(slot) {
         output.note(format_args!(
             "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it. While it stays the \
-             same, later runs are skipped. Let a shell compute it, for a daily job with: {CURE}"
+             same, later runs are skipped. Let a shell compute it, for a daily job whose time is in UTC: {CURE}"
         ));
     }
 }
