@@ -261,10 +261,6 @@ impl KeyTask {
                                 let key = self.writer.key();
                                 tracing::warn!(key, %error, "a key of the session cannot be written again yet");
                             }
-                            // etcd has accepted this value before, in a request without the old names.
-                            if error.is_too_large() {
-                                self.writer.forget_old_keys();
-                            }
                             // There is no key to watch. After a while the same value may be accepted.
                             if !matches!(error, Error::KeyTaken { .. }) {
                                 self.seen = None;

@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
 use crate::common::mesh::{ENVOY, Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
-use crate::common::{TestResult, World, equals, on, on_etcd, opened, secured, soon, until};
+use crate::common::{TestResult, World, on, on_etcd, opened, secured, soon, until};
 
 const TTL: Duration = Duration::from_secs(3);
 const GROUP: &str = "workers";
@@ -257,17 +257,29 @@ async fn a_member_comes_back_after_more_lost_leases_than_a_transaction_has_opera
     .await
 }
 
-/// The old name makes the request larger than the one with which the member has joined.
+/// The old name makes the request larger than that of an update. The group then has both keys, but no gap.
 #[tokio::test]
 async fn a_member_comes_back_although_its_request_has_no_room_for_the_old_name() -> TestResult {
-    on(Etcd::start_with(&["--max-request-bytes=7500"]), async |world: &World| {
-        let session = world.session().await?;
-        // A request to join has the name three times.
-        let group = session.group("n".repeat(2_000));
-        let _member = group.join("a").await?;
-        world.client().lease_revoke(session.lease_id()).await?;
-        equals("members", 1, async || group.members().await.expect("etcd answers").len()).await;
-        Ok(())
+    on(Etcd::start_with(&["--max-request-bytes=1000"]), async |world: &World| {
+        let replica = Replica::start(world).await?;
+        let (member, joined) = replica.join("a").await?;
+        let mut size = 1_000;
+        while member.update("b".repeat(size)).await.is_err() {
+            size -= 1;
+        }
+        // The id of the next lease can have more digits.
+        let value = "c".repeat(size - 20);
+        replica.fail_transactions(ENVOY, || Fate::Dropped);
+        assert!(member.update(value.as_str()).now_or_never().is_none());
+        replica.lose_lease().await;
+        replica.pass_transactions();
+        until_moved(world, &replica.session).await;
+
+        let largest = "b".repeat(size);
+        let history = history(world, joined).await?;
+        assert_eq!(history[..2], ["a", &largest]);
+        assert!(history[2].contains(&value), "{history:?}");
+        replica.close(world).await
     })
     .await
 }
