@@ -126,7 +126,8 @@ impl Group {
     ///
     /// Use it for replicas that start their work together. Each of them has to stay a member until all have seen the
     /// full group: this call may miss a member that leaves at once. A replica that has crashed counts until its lease
-    /// expires. A replica that has joined again, after a crash or a lost lease, can count twice until its old lease ends.
+    /// expires. A replica that has joined again, after a crash or a lost lease, can count twice until its old
+    /// lease ends.
     ///
     /// # Examples
     ///

@@ -134,8 +134,8 @@ impl Partitions {
     ///   the work after the [`grace`](Self::grace) period, and at the deadline at the latest. Only then does the next
     ///   replica get the partition.
     /// - **If the lock of the partition is lost**, `run` drops the work at once.
-    /// - **If the work returns or panics**, the partition is released. Its work starts again after a pause of up to 2 s.
-    ///   A replica keeps its share, however often its work fails: healthy replicas get no more partitions than before.
+    /// - **If the work returns or panics**, the partition is released. Its work starts again after a pause of up to
+    ///   2 s. A replica keeps its share, however often its work fails: healthy replicas get no further partitions.
     ///
     /// At shutdown, the replica stays in the group until its work has ended.
     ///
