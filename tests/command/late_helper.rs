@@ -2,6 +2,7 @@
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -37,15 +38,20 @@ const SIGNAL_BOTH: &str = r#"
     }
 "#;
 
-/// Starts a `tenure` that loads the library with this `source`.
-async fn with_library(world: &World, source: &str, hold: &[&str]) -> TestResult<Running> {
+/// Builds a library for `LD_PRELOAD`, and returns its path.
+pub(crate) async fn library(world: &World, source: &str) -> TestResult<PathBuf> {
     let dir = world.etcd.dir();
     fs::write(dir.join("hook.c"), source)?;
     let built = Command::new("cc").args(["-shared", "-fPIC", "-o", "hook.so", "hook.c"]).current_dir(dir).status();
     assert!(built.await?.success());
+    Ok(dir.join("hook.so"))
+}
+
+/// Starts a `tenure` that loads the library with this `source`.
+async fn with_library(world: &World, source: &str, hold: &[&str]) -> TestResult<Running> {
     let mut lock = tenure(world, hold);
     lock.args(["--dial-timeout=60s", "--", "touch", "ran"]);
-    lock.env("LD_PRELOAD", dir.join("hook.so")).current_dir(dir);
+    lock.env("LD_PRELOAD", library(world, source).await?).current_dir(world.etcd.dir());
     Running::start(lock)
 }
 

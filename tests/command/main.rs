@@ -9,6 +9,7 @@ mod elect;
 mod escaping;
 mod examples;
 mod fleet;
+mod gate;
 mod guide;
 mod jobs;
 mod kine;

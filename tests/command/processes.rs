@@ -19,7 +19,7 @@ use crate::fleet::forget_all;
 use crate::reap::helper_of;
 
 /// Many processes start at once.
-const PATIENT: &str = "--dial-timeout=60s --command-timeout=60s";
+pub(crate) const PATIENT: &str = "--dial-timeout=60s --command-timeout=60s";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum End {
@@ -58,21 +58,21 @@ impl Left {
 }
 
 /// `tenure` with a script that runs. Dropping this ends all processes of the script.
-struct Script {
-    running: Running,
+pub(crate) struct Script {
+    pub(crate) running: Running,
     input: Option<ChildStdin>,
     notes: Lines<BufReader<ChildStderr>>,
 }
 
 impl Script {
-    fn start(mut command: Command, script: &str) -> TestResult<Self> {
+    pub(crate) fn start(mut command: Command, script: &str) -> TestResult<Self> {
         command.args(["--", "sh", "-c", script]).stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut running = Running::start(command)?;
         let notes = BufReader::new(running.child.stderr.take().ok_or("it is piped")?).lines();
         Ok(Self { input: running.child.stdin.take(), running, notes })
     }
 
-    async fn note(&mut self, part: &str) -> TestResult<String> {
+    pub(crate) async fn note(&mut self, part: &str) -> TestResult<String> {
         loop {
             let note = soon("a note", self.notes.next_line()).await?.ok_or("it has ended")?;
             if note.contains(part) {
@@ -86,7 +86,7 @@ fn words(world: &World, line: &str) -> Command {
     tenure(world, &line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn lives(process: &str) -> bool {
+pub(crate) fn lives(process: &str) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 

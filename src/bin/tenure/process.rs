@@ -5,7 +5,7 @@
 //! | file | question |
 //! |---|---|
 //! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
-//! | [`launcher`], [`child`] | How does the command start, and how is it watched? |
+//! | [`launcher`], [`gate`], [`child`] | How and when does the command start, and how is it watched? |
 //! | [`descendants`], [`steps`], [`stat`], [`reached`] | Which processes belong to the command, and when is each told to end? |
 //! | [`job`], [`terminal`] | When has it ended? Who has the terminal, and what does Ctrl-Z do? |
 //! | [`signals`] | Which signals are passed on, and which end `tenure`? |
@@ -15,6 +15,7 @@
 
 mod child;
 pub(crate) mod descendants;
+mod gate;
 pub(crate) mod held;
 pub(crate) mod job;
 pub(crate) mod kill_helper;

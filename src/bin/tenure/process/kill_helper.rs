@@ -5,7 +5,9 @@
 //!    processes.
 //! 2. The command starts only when the helper has its own session, and has blocked its signals. Until then, whatever
 //!    ends `tenure` can end the helper, too.
-//! 3. If `tenure` is killed, the helper ends after the last process of the command.
+//! 3. The command also waits at a [gate](super::gate) until its group and its first deadline are in the pipe. Without
+//!    the group, the helper could kill a parent, and miss the work below it that has lost the mark.
+//! 4. If `tenure` is killed, the helper ends after the last process of the command.
 
 use std::env;
 use std::fs::File;

@@ -1,9 +1,15 @@
 //! The child before it becomes the command: it is this program again. It gets the terminal and the mark for the
-//! command, can make sure that the command dies with `tenure`, and reports why the command cannot be run.
+//! command, and reports why the command cannot be run. Under a hold, it also makes sure that the command dies with
+//! `tenure`, and waits at the [`gate`].
+//!
+//! The arguments are `PARENT SIGNAL[:GATE] MARK PROGRAM..`, and keep their places in every release. On other systems
+//! than Linux, the launcher is a newer or an older program than its parent if the file was replaced. With one more
+//! argument, it would run the wrong program. Up to 0.1.18, a launcher takes `SIGNAL:GATE` for no signal.
 
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,6 +18,7 @@ use nix::sys::signal::{self, SigSet};
 use rustix::process::{Pid, Signal, getpgrp, getpid, getppid};
 
 use super::descendants::{self, Descendants};
+use super::gate;
 use super::terminal::{self, Terminal};
 use crate::failure::{LOST, NOT_EXECUTABLE, NOT_FOUND};
 use crate::printable::printable;
@@ -39,16 +46,15 @@ fn own_path() -> io::Result<PathBuf> {
     Ok(link)
 }
 
-/// A command that runs `program` as described above. On Linux it gets the signal `at_death` when the thread that
-/// started it ends.
-pub(crate) fn command(
-    program: &[OsString],
-    descendants: &Descendants,
-    at_death: Option<Signal>,
-) -> io::Result<Command> {
+/// A command that runs `program` as described above. Only a command under a hold has a `gate`. On Linux, such a command
+/// gets SIGKILL when the thread that started it ends.
+pub(crate) fn command(program: &[OsString], descendants: &Descendants, gate: Option<&OwnedFd>) -> io::Result<Command> {
     let mut command = this_program()?;
-    let numbers = [getpid().as_raw_nonzero().get(), at_death.map_or(0, Signal::as_raw)];
-    command.arg(ASKED).args(numbers.map(|number| number.to_string()));
+    let signal_and_gate = match gate {
+        Some(gate) => format!("{}:{}", Signal::KILL.as_raw(), gate.as_raw_fd()),
+        None => "0".to_owned(),
+    };
+    command.arg(ASKED).arg(getpid().as_raw_nonzero().to_string()).arg(signal_and_gate);
     command.arg(descendants.mark.map(|mark| mark.to_string()).unwrap_or_default()).args(program);
     Ok(command)
 }
@@ -72,9 +78,11 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     if args.next()? != ASKED {
         return None;
     }
-    let mut number = || args.next()?.to_str()?.parse().ok();
-    let parent = number().and_then(Pid::from_raw)?;
-    let at_death = number().and_then(Signal::from_named_raw);
+    let parent = Pid::from_raw(args.next()?.to_str()?.parse().ok()?)?;
+    let signal_and_gate = args.next()?.into_string().ok()?;
+    let mut numbers = signal_and_gate.split(':').map(|number| number.parse().ok());
+    let at_death = numbers.next().flatten().and_then(Signal::from_named_raw);
+    let gate = numbers.next().flatten();
     let mark = args.next()?.to_str()?.parse().ok();
     let program = args.next()?;
     #[cfg(target_os = "linux")]
@@ -87,6 +95,14 @@ pub(crate) fn run_if_asked() -> Option<u8> {
     // `tenure` may have been killed before this process asked for the parent-death signal.
     if getppid() != Some(parent) {
         return Some(LOST);
+    }
+    match gate.map_or(Ok(true), gate::wait) {
+        Ok(true) => {}
+        Ok(false) => return Some(LOST),
+        Err(error) => {
+            stderr::print(format!("tenure: cannot wait until the command may start: {error}\n"));
+            return Some(NOT_EXECUTABLE);
+        }
     }
     if let Some(mark) = mark {
         descendants::set_mark(mark);

@@ -12,6 +12,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
 use super::descendants::Descendants;
+use super::gate::Gate;
 use super::held::Hold;
 use super::job::{Job, UnderHold};
 use super::kill_helper::KillHelper;
@@ -141,13 +142,14 @@ async fn prepare<'a>(session: &Session, hold: &Hold, lease_dir: Option<&'a Path>
     Ok(Prepared { descendants, kill_helper, lease_dir })
 }
 
+/// Starts the launcher, which becomes the command when the gate opens.
 fn start<'a>(
     under: UnderHold<'a>,
     command: &[OsString],
     lease_dir: Option<&Path>,
     descendants: Descendants,
     output: Output,
-) -> io::Result<Job<'a>> {
+) -> io::Result<(Job<'a>, Gate)> {
     let hold = under.hold;
     let token = hold.token().to_string();
     let lease = format!("{:x}", hold.lease());
@@ -164,9 +166,11 @@ fn start<'a>(
         Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
         Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
-    let mut command = launcher::command(command, &descendants, Some(Signal::KILL))?;
+    let (gate, launchers_end) = Gate::new()?;
+    let mut command = launcher::command(command, &descendants, Some(&launchers_end))?;
     let _lock = lease_lock::inheritable(lease_dir, hold.lease())?;
-    Job::start(command.envs(env).envs(own), descendants, Some(under), output)
+    let job = Job::start(command.envs(env).envs(own), descendants, Some(under), output)?;
+    Ok((job, gate))
 }
 
 fn cannot_start(what: &str) -> impl Fn(io::Error) -> Failure {
@@ -192,7 +196,8 @@ async fn watch(
     output: Output,
 ) -> Result<Outcome, Failure> {
     let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
-    let mut job = start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
+    let (mut job, gate) =
+        start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
 
     // The watchdog has its own thread, so it meets the deadline even if this runtime stalls.
     let (escalations, mut done) = unbounded_channel();
@@ -204,7 +209,7 @@ async fn watch(
         on_jeopardy: options.on_jeopardy,
         escalations,
     };
-    let watchdog = Watchdog::start(watch).map_err(cannot_start("a thread"))?;
+    let watchdog = Watchdog::start(watch, gate).map_err(cannot_start("a thread"))?;
 
     // Wait for the command, and then for the processes that it has left behind. The hold has to cover both.
     let mut lost = hold.lost().fuse();

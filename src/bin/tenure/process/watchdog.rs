@@ -3,6 +3,8 @@
 //! 1. It is a thread of its own, so a blocked runtime, etcd or terminal cannot stop it.
 //! 2. It uses only the guard's deadline. The deadline moves with every renewal, is in the past when the hold is lost,
 //!    and also counts the time that the machine sleeps.
+//! 3. It opens the command's [`Gate`] after it has told the kill helper the group and the deadline. If a signal is due
+//!    by then, the gate stays shut, and the launcher gets that signal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +15,7 @@ use rustix::process::Signal;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::child::Processes;
+use super::gate::Gate;
 use super::held::Hold;
 use super::kill_helper::KillHelper;
 use crate::options::OnJeopardy;
@@ -51,10 +54,10 @@ pub(crate) struct WatchdogConfig {
 }
 
 impl Watchdog {
-    pub(crate) fn start(watch: WatchdogConfig) -> std::io::Result<Self> {
+    pub(crate) fn start(watch: WatchdogConfig, gate: Gate) -> std::io::Result<Self> {
         let done = Arc::new(AtomicBool::new(false));
         let over = done.clone();
-        let thread = thread::Builder::new().name("watchdog".into()).spawn(move || watch.run(&over))?;
+        let thread = thread::Builder::new().name("watchdog".into()).spawn(move || watch.run(gate, &over))?;
         Ok(Self { thread, done })
     }
 
@@ -72,17 +75,19 @@ impl Watchdog {
 }
 
 impl WatchdogConfig {
-    fn run(mut self, over: &AtomicBool) -> Escalation {
+    fn run(mut self, gate: Gate, over: &AtomicBool) -> Escalation {
+        let mut gate = Some(gate);
         let mut done = Escalation::Nothing;
         let mut last_deadline = None;
         while !over.load(Ordering::Acquire) {
             let deadline = self.hold.deadline();
-            let remaining = deadline.remaining();
             if last_deadline != Some(deadline) {
                 last_deadline = Some(deadline);
                 // Later than the watchdog itself, which may hear of a renewal in the last moment.
-                self.kill_helper.allow(self.processes.id, remaining.saturating_sub(KILL_MARGIN / 2));
+                self.kill_helper.allow(self.processes.id, deadline.remaining().saturating_sub(KILL_MARGIN / 2));
             }
+            // This process may have been stopped since the first reading. The helper then has too much time.
+            let remaining = self.hold.deadline().remaining();
             let due = due(remaining, self.ttl, self.on_jeopardy);
             match due {
                 // The runtime and the kill helper kill, too. But the one may be blocked, and the other killed.
@@ -95,6 +100,11 @@ impl WatchdogConfig {
             if done < due {
                 done = due;
                 let _ = self.escalations.send(due);
+            }
+            match gate.take() {
+                Some(gate) if due == Escalation::Nothing => gate.open(),
+                // This ends a launcher that ignores SIGTERM.
+                shut => drop(shut),
             }
             thread::park_timeout(nap(remaining, self.ttl));
         }
