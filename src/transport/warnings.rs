@@ -1,4 +1,4 @@
-//! Warns that etcd cannot be reached: where, why, and what follows.
+//! Warns that etcd cannot be reached, or may be no cluster: where, why, and what follows.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -134,6 +134,16 @@ pub(super) fn no_way(member: &str, Complaint { kinds, refusal }: &Complaint) {
 /// Ends the warning of [`no_way`].
 pub(super) fn way_is_back() {
     tracing::info!(target: TARGET, "etcd answers again");
+}
+
+/// Warns that the endpoints may lead to etcds that never formed a cluster.
+pub(super) fn lone_member(member: &str) {
+    tracing::warn!(
+        target: TARGET,
+        member,
+        "etcd has only one member, but there are several endpoints. If they lead to separate clusters, a lock can have a \
+         holder in each"
+    );
 }
 
 fn at(endpoints: &str, reason: &str) -> String {

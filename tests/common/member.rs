@@ -38,6 +38,13 @@ fn entry(peer: &str) -> String {
     format!("{}={peer}", name_of(peer))
 }
 
+/// Returns how often the server at `address` has told the members of its cluster.
+pub(crate) async fn lists_told(address: &str) -> Option<u32> {
+    let metrics = get(address, "/metrics").await.ok()?;
+    let series = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"MemberList\"";
+    metrics.lines().find(|line| line.starts_with(series))?.rsplit(' ').next()?.parse().ok()
+}
+
 impl Drop for Member {
     fn drop(&mut self) {
         let _ = self.etcd.kill();
@@ -113,12 +120,7 @@ impl Member {
 
     /// Waits until this member has told the members of its cluster so often.
     pub(crate) async fn has_told(&self, times: u32) {
-        let told = async || {
-            let metrics = get(&self.address, "/metrics").await.ok()?;
-            let series = "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"MemberList\"";
-            metrics.lines().find(|line| line.starts_with(series))?.rsplit(' ').next()?.parse::<u32>().ok()
-        };
-        until("the client knows the members", async || told().await >= Some(times)).await;
+        until("the client knows the members", async || lists_told(&self.address).await >= Some(times)).await;
     }
 
     /// Removes this member from the cluster to which `client` belongs.

@@ -12,6 +12,7 @@ mod failing_members;
 mod fake;
 mod grpc_proxy;
 mod logins;
+mod lone_members;
 mod members;
 mod mesh;
 mod opening;

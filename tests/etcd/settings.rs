@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
+use super::lone_members;
 use super::secure::Secure;
 use crate::common::command::Running;
 use crate::common::tools::{self, TENURE};
@@ -20,10 +21,13 @@ pub(super) fn tenure(endpoints: &str, args: &[&str]) -> Command {
     command
 }
 
-/// The exit code and the standard error.
+/// The exit code and the standard error. Leaves out the warning of a lone member: some tests give one etcd several
+/// endpoints, and whether a short command gets that warning depends on the load of the machine.
 pub(super) async fn outcome(command: &mut Command) -> TestResult<(Option<i32>, String)> {
     let output = soon("it ends", command.output()).await?;
-    Ok((output.status.code(), String::from_utf8(output.stderr)?))
+    let said = String::from_utf8(output.stderr)?;
+    let lines = said.split_inclusive('\n').filter(|line| !line.contains(lone_members::WARNING));
+    Ok((output.status.code(), lines.collect()))
 }
 
 #[tokio::test]

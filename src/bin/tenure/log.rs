@@ -1,6 +1,6 @@
-//! Prints the crate's warnings that etcd cannot be reached, refuses the session or was rewound, that data slows a lock
-//! down, that a release or the lease directory fails, that a name repeats its namespace, or that slots are missed or
-//! given up. For everything else the command has words of its own.
+//! Prints the crate's warnings that etcd cannot be reached, may be no cluster, refuses the session or was rewound, that
+//! data slows a lock down, that a release or the lease directory fails, that a name repeats its namespace, or that
+//! slots are missed or given up. For everything else the command has words of its own.
 
 use std::fmt::Debug;
 

@@ -76,10 +76,7 @@ impl KnownMembers {
 
     /// Keeps what the member behind `link` tells of its cluster.
     pub(crate) async fn learn(&self, list: &MemberListResponse, link: &Link, names: &Names) {
-        // etcd's `grpc-proxy` may answer without a cluster.
-        let Some(cluster) = list.header().map(|header| header.cluster_id()).filter(|cluster| *cluster != 0) else {
-            return;
-        };
+        let Some(cluster) = cluster_of(list) else { return };
         let mut endpoints = Vec::new();
         if is_direct(list, link, names).await {
             let voters = list.members().iter().filter(|member| !member.is_learner());
@@ -117,6 +114,11 @@ impl KnownMembers {
         let joined = last.into_iter().filter(|member| !first.contains(member)).collect();
         Some(ClusterIdentity { cluster, lease: lock(&self.lease).clone(), joined }).filter(ClusterIdentity::can_prove)
     }
+}
+
+/// Returns the id of the cluster. etcd's `grpc-proxy` may answer without one, and then lists only itself.
+pub(crate) fn cluster_of(list: &MemberListResponse) -> Option<u64> {
+    list.header().map(|header| header.cluster_id()).filter(|cluster| *cluster != 0)
 }
 
 /// Returns whether the member that has made `list` advertises the address of `link`, and no other member does.
