@@ -215,6 +215,8 @@ async fn watch(
     let mut lost = hold.lost().fuse();
     let mut requested = hold.revocation_requested().fuse();
     let mut outranked = Box::pin(output.when_outranked(hold).fuse());
+    let note_sigterm =
+        || output.note(format_args!("{}: the lease cannot be renewed, sending SIGTERM to the command", hold.name()));
     let mut runs = true;
     loop {
         let step = async {
@@ -243,10 +245,7 @@ async fn watch(
             _ = &mut lost => watchdog.wake(),
             Some(escalation) = done.recv() => match escalation {
                 Escalation::Nothing => {}
-                Escalation::Asked => output.note(format_args!(
-                    "{}: the lease cannot be renewed, sending SIGTERM to the command",
-                    hold.name()
-                )),
+                Escalation::Asked => note_sigterm(),
                 // The watchdog has done so before. This reports a failure.
                 Escalation::Killed => job.tell(Signal::KILL),
             },
@@ -259,6 +258,10 @@ async fn watch(
     let was_lost = was_lost || escalation == Escalation::Killed;
     if was_lost {
         job.processes.kill();
+    }
+    // A launcher ends so soon after SIGTERM that the loop can miss the report.
+    if done.try_recv() == Ok(Escalation::Asked) {
+        note_sigterm();
     }
 
     // If we have cut the work short, the exit code has to say so.
