@@ -114,6 +114,14 @@ impl<'a> HeldUp<'a> {
         Ok(())
     }
 
+    /// Lets no renewal pass any more, and waits until the only lease has less than so many seconds left.
+    async fn runs_down_to(&self, seconds: i64) {
+        self.detour.link.set(Mode::Freeze);
+        let lease = self.world.leases().await[0];
+        let left = async || self.world.client().lease_time_to_live(lease, None).await.unwrap().ttl();
+        until("the lease runs down", async || left().await < seconds).await;
+    }
+
     async fn expires(&self) {
         until("the hold has ended", async || self.world.keys(&self.prefix).await.is_empty()).await;
     }
@@ -176,11 +184,11 @@ async fn no_work_begins_when_sigterm_is_due() -> TestResult {
         let library = library(world, HOLD_UP).await?;
         let mut held = HeldUp::start(world, &library, "lock NAME", "STOP=after-start,after-opening", PLAIN)?;
         held.stops("after-start").await?;
-        held.detour.link.set(Mode::Freeze);
-        let lease = world.leases().await[0];
-        let seconds_left = async || world.client().lease_time_to_live(lease, None).await.unwrap().ttl();
-        until("less than 2 s are left", async || seconds_left().await < 2).await;
+        held.runs_down_to(2).await;
         held.gives_up().await?;
+        // On a busy machine, SIGKILL can be due by now.
+        let notes = held.script.last_notes().await?;
+        assert!(notes.contains("sending SIGTERM") || notes.contains("tenure: lost"), "{notes}");
         held.detour.link.set(Mode::Pass);
         forget_all(world).await
     })
@@ -206,6 +214,25 @@ async fn the_work_ends_in_time_if_tenure_is_stopped_as_the_gate_opens() -> TestR
             held.gives_up().await
         };
         tokio::try_join!(after(PLAIN), after(STEP), before).map(drop)
+    })
+    .await
+}
+
+/// The helper gets a time, not an instant. So the first stop makes that time too long.
+#[tokio::test]
+async fn the_work_ends_in_time_after_a_short_stop_and_a_long_one() -> TestResult {
+    on_etcd(async |world| {
+        let library = library(world, HOLD_UP).await?;
+        let mut held = HeldUp::start(world, &library, "lock NAME", "STOP=before-deadline,after-opening", PLAIN)?;
+        held.stops("before-deadline").await?;
+        held.runs_down_to(7).await;
+        held.script.running.signal("-CONT").await?;
+        let work = held.script.running.line().await?;
+        held.expires().await;
+        assert!(!lives(&work), "it works beside the next holder");
+        held.detour.link.set(Mode::Pass);
+        held.script.running.signal("-CONT").await?;
+        held.script.running.ends_with(125).await
     })
     .await
 }

@@ -6,7 +6,7 @@ use std::panic::AssertUnwindSafe;
 use std::process::Stdio;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
 use tokio::process::{ChildStderr, ChildStdin, Command};
 
 use crate::cli::{code, output};
@@ -79,6 +79,13 @@ impl Script {
                 return Ok(note);
             }
         }
+    }
+
+    /// Returns the notes that nobody has read, once all processes have ended.
+    pub(crate) async fn last_notes(&mut self) -> TestResult<String> {
+        let mut notes = String::new();
+        soon("all processes have ended", self.notes.get_mut().read_to_string(&mut notes)).await?;
+        Ok(notes)
     }
 }
 

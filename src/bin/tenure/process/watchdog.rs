@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tenure::Deadline;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::child::Processes;
@@ -78,15 +79,12 @@ impl WatchdogConfig {
     fn run(mut self, gate: Gate, over: &AtomicBool) -> Escalation {
         let mut gate = Some(gate);
         let mut done = Escalation::Nothing;
-        let mut last_deadline = None;
+        let mut known_to_helper = None;
         while !over.load(Ordering::Acquire) {
-            let deadline = self.hold.deadline();
-            if last_deadline != Some(deadline) {
-                last_deadline = Some(deadline);
-                // Later than the watchdog itself, which may hear of a renewal in the last moment.
-                self.kill_helper.allow(self.processes.id, deadline.remaining().saturating_sub(KILL_MARGIN / 2));
+            if known_to_helper != Some(self.hold.deadline()) {
+                known_to_helper = self.inform_helper();
             }
-            // This process may have been stopped since the first reading. The helper then has too much time.
+            // Read again, because this process may have been stopped meanwhile.
             let remaining = self.hold.deadline().remaining();
             let due = due(remaining, self.ttl, self.on_jeopardy);
             match due {
@@ -101,14 +99,30 @@ impl WatchdogConfig {
                 done = due;
                 let _ = self.escalations.send(due);
             }
-            match gate.take() {
-                Some(gate) if due == Escalation::Nothing => gate.open(),
-                // This ends a launcher that ignores SIGTERM.
-                shut => drop(shut),
+            if due != Escalation::Nothing {
+                // This also ends a launcher that ignores SIGTERM.
+                gate = None;
+            }
+            if known_to_helper.is_none() {
+                continue;
+            }
+            if let Some(gate) = gate.take() {
+                gate.open();
             }
             thread::park_timeout(nap(remaining, self.ttl));
         }
         done
+    }
+
+    /// Tells the kill helper the time that remains, and returns its deadline. Returns `None` if this process was held
+    /// up on the way, so that the helper has got too much time.
+    fn inform_helper(&mut self) -> Option<Deadline> {
+        let deadline = self.hold.deadline();
+        let told = deadline.remaining();
+        // Later than the watchdog itself, which may hear of a renewal in the last moment.
+        self.kill_helper.allow(self.processes.id, told.saturating_sub(KILL_MARGIN / 2));
+        let delay = told.saturating_sub(deadline.remaining());
+        (delay < KILL_MARGIN / 4).then_some(deadline)
     }
 }
 
