@@ -296,6 +296,49 @@ async fn a_hang_up_that_the_command_survives_is_no_request_to_end() -> TestResul
     .await
 }
 
+#[tokio::test]
+async fn a_hang_up_that_ends_the_command_counts_also_after_a_reload() -> TestResult {
+    on_etcd(async |world: &World| {
+        let reload = r#"trap 'sleep 1.1; trap "exit 0" HUP; echo reloaded' HUP"#;
+        let script = format!("{reload}; exec 3<&0; sh -c 'trap \"\" HUP; echo $$; read word' <&3 & wait; wait");
+        let mut script = Script::start(words(world, &format!("once job monday {PATIENT}")), &script)?;
+        let child = script.running.line().await?;
+        script.running.signal("-HUP").await?;
+        script.running.says("reloaded").await?;
+        script.running.signal("-HUP").await?;
+        script.running.ends_with(129).await?;
+        assert!(!lives(&child), "it has outlived the lock");
+        forget_all(world).await
+    })
+    .await
+}
+
+/// The command's failure comes from the SIGTERM of `tenure`, so the exit code has to say that.
+#[tokio::test]
+async fn a_command_that_cleans_up_while_renewals_recover_is_told_once_and_gives_125() -> TestResult {
+    on_etcd(async |world: &World| {
+        let detour = world.detour()?;
+        let lock = words(world, &format!("lock name --ttl=10s {PATIENT} --endpoints={}", detour.endpoint));
+        let clean = r#"trap "echo again" TERM; echo cleaning; sleep 0.5; echo slept; read word; exit 3"#;
+        let mut script = Script::start(lock, &format!("trap '{clean}' TERM; echo $$; read word"))?;
+        let command = script.running.line().await?;
+        detour.link.set(Mode::Freeze);
+        script.running.says("cleaning").await?;
+        assert_eq!(script.running.line().await?, "slept");
+
+        detour.link.set(Mode::Pass);
+        let lease = world.leases().await[0];
+        let seconds_left = async || world.client().lease_time_to_live(lease, None).await.unwrap().ttl();
+        // On a busy machine, the renewal can come too late. The exit code is then the same.
+        until("the lease is renewed", async || seconds_left().await > 8 || !lives(&command)).await;
+        until("the watchdog has had a second", async || seconds_left().await <= 8).await;
+        script.input = None;
+        script.running.ends_with(125).await?;
+        forget_all(world).await
+    })
+    .await
+}
+
 /// What a script starts in the background ignores SIGINT, and what it starts with `nohup` ignores SIGHUP.
 #[tokio::test]
 async fn a_process_that_ignores_the_signal_gets_sigterm_after_the_command() -> TestResult {

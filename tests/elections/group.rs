@@ -88,6 +88,11 @@ async fn a_member_comes_back_after_a_lost_lease_and_a_deleted_key() -> TestResul
         assert_eq!(here(&group).await, ["b"]);
         member.update("c").await?;
         assert_eq!(here(&group).await, ["c"]);
+        // Twice, because the end of the old key can cause one more write.
+        for _ in 0..2 {
+            world.client().delete(group.members().await?[0].key(), None).await?;
+            until("the new key is back", async || here(&group).await == ["c"]).await;
+        }
         // A process that ends without leaving is gone with its lease.
         session.close().await?;
         assert!(group.members().await?.is_empty());

@@ -141,6 +141,38 @@ async fn a_run_that_loses_its_lock_or_is_shut_down_is_tried_again() -> TestResul
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_only_replica_tries_again_after_it_has_lost_its_lock_in_the_pause() -> TestResult {
+    let (etcd, due) = (FakeEtcd::new(), SystemTime::now() - HOUR);
+    let session = etcd.session(HOUR).await?;
+    let mut schedule = session.once("report").claim_at([due])?;
+    schedule.next().await?.ok_or("no slot")?.1.fail("the disk is full").await;
+    let lose = async {
+        // The pause takes a second.
+        sleep(SECOND / 2).await;
+        assert_eq!(session.mutex("report").queue().await.unwrap().len(), 1);
+        assert!(etcd.expire(session.lease_id()));
+    };
+    let (second_try, ()) = tokio::join!(schedule.next(), lose);
+    assert_eq!(second_try?.ok_or("the slot is not tried again")?.0, due);
+    Ok(())
+}
+
+/// The status remembers only a success, so the record has to last for the whole period.
+#[tokio::test(start_paused = true)]
+async fn at_most_once_repeats_no_failed_slot_in_a_replica_that_starts_after_keep() -> TestResult {
+    let etcd = FakeEtcd::new();
+    etcd.set_date(UNIX_EPOCH);
+    for due in [UNIX_EPOCH, UNIX_EPOCH + HOUR] {
+        let mut schedule = report(&etcd).await?.at_most_once().keep(60 * SECOND).claim_every(HOUR)?;
+        let (begun, slot) = schedule.next().await?.ok_or("no slot")?;
+        assert_eq!(begun, due);
+        slot.fail("the disk is full").await;
+        sleep(HOUR - 10 * SECOND).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn bad_input_and_a_closed_session_are_errors_at_once() -> TestResult {
     let etcd = FakeEtcd::new();
     let session = etcd.session(HOUR).await?;
