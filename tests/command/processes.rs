@@ -380,13 +380,17 @@ async fn a_process_that_cleans_up_gets_no_second_signal() -> TestResult {
             // SIGUSR1 ends the command when the program is cleaning up.
             let script = format!(
                 "trap 'exit {code}' USR1; echo $$; exec 3<&0; trap : {signal}; \
-                                  env --default-signal {program} <&3 & wait; wait"
+                                  env --default-signal {program} <&3 & wait; wait; wait"
             );
             let mut script = Script::start(lock, &script)?;
             let command = script.running.line().await?;
             script.running.says("ready").await?;
             script.running.signal(&format!("-{signal}")).await?;
             script.running.says("cleaning").await?;
+            if signal == "INT" {
+                // By now the program ignores it, but it has heard the first one.
+                script.running.signal("-INT").await?;
+            }
             self::signal("-USR1", &command).await?;
             script.note("until its other processes have ended").await?;
             script.input = None;

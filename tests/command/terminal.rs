@@ -70,13 +70,15 @@ async fn the_command_continues_after_ctrl_z_if_no_shell_could_continue_it() -> T
 async fn a_shell_stops_and_continues_the_command() -> TestResult {
     on_etcd(async |world: &World| {
         let (mut typing, mut keys) = in_terminal(world, SHELL)?;
-        let script = "echo ready; read word; echo got $word";
+        let script = "echo ready; read word; echo got $word; read word; echo got $word";
         keys.write_all(format!("{TENURE} lock --ttl=60s name -- sh -c '{script}'\n").as_bytes()).await?;
         typing.says("ready").await?;
-        keys.write_all(b"\x1a").await?;
-        while !typing.line().await?.contains("name: stopped; continue within ") {}
-        keys.write_all(b"fg\nhello\n").await?;
-        typing.says("got hello").await?;
+        for _ in 0..2 {
+            keys.write_all(b"\x1a").await?;
+            while !typing.line().await?.contains("name: stopped; continue within ") {}
+            keys.write_all(b"fg\nhello\n").await?;
+            typing.says("got hello").await?;
+        }
         keys.write_all(b"exit\n").await?;
         typing.ends_with(0).await
     })

@@ -8,6 +8,7 @@ use crate::common::{ByHand, Drops, TestResult, World, equals, on_etcd, soon, unt
 use tenure::etcd_client::{GetOptions, PutOptions};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Health};
+use tonic::Code;
 
 async fn value(world: &World, key: &str) -> Option<(String, i64)> {
     let found = world.client().get(key, None).await.expect("etcd answers");
@@ -161,19 +162,44 @@ async fn an_outage_is_waited_out() -> TestResult {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_is_withdrawn_on_its_way_to_the_next_lease() -> TestResult {
-    let etcd = FakeEtcd::new();
-    let session = etcd.session(Duration::from_secs(10)).await?;
-    let registration = session.register("service", "here").await?;
-    // While it exists, the session does not revoke the old lease.
-    let _guard = session.mutex("name").lock().await?;
-    etcd.kill();
-    session.health().wait_for(|health| matches!(health, Health::Lost(_))).await?;
-    etcd.latency(Duration::from_millis(50));
-    etcd.restart();
-    session.health().wait_for(|health| health.is_safe()).await?;
-    tokio::time::sleep(Duration::from_millis(10)).await;
-    registration.withdraw().await?;
-    assert_eq!(etcd.client().await?.get("service", None).await?.count(), 0);
+    for has_moved_before in [false, true] {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(10)).await?;
+        let registration = session.register("service", "here").await?;
+        if has_moved_before {
+            assert!(etcd.expire(session.lease_id()));
+            until("the key is back", async || session.client().get("service", None).await.unwrap().count() == 1).await;
+        }
+        // While it exists, the session does not revoke the old lease.
+        let _guard = session.mutex("name").lock().await?;
+        etcd.kill();
+        session.health().wait_for(|health| matches!(health, Health::Lost(_))).await?;
+        etcd.latency(Duration::from_millis(50));
+        etcd.restart();
+        session.health().wait_for(|health| health.is_safe()).await?;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        registration.withdraw().await?;
+        assert_eq!(etcd.client().await?.get("service", None).await?.count(), 0);
+    }
+    Ok(())
+}
+
+/// No event follows the refusal, so the session must not wait for its watch.
+#[tokio::test(start_paused = true)]
+async fn a_deleted_key_comes_back_whichever_request_is_refused() -> TestResult {
+    let latency = Duration::from_millis(10);
+    for moment in (0..10).map(|step| step * latency + latency / 2) {
+        let etcd = FakeEtcd::new();
+        let session = etcd.session(Duration::from_secs(10)).await?;
+        let _registration = session.register("service", "here").await?;
+        until("it is watched", async || etcd.watches() == 2).await;
+        etcd.latency(latency);
+        assert!(etcd.delete("service"));
+        tokio::time::sleep(moment).await;
+        etcd.fail_next(Code::PermissionDenied.into(), "etcdserver: permission denied");
+        tokio::time::sleep(2 * session.ttl()).await;
+        assert!(etcd.delete("service"), "refused after {moment:?}");
+    }
     Ok(())
 }
 

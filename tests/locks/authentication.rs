@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::common::log::Log;
 use crate::common::{
-    ByHand, Detour, LONG, Progress, TestResult, World, disable_auth, enable_auth, on, on_etcd, soon, until,
+    ByHand, Detour, LONG, Progress, TestResult, World, disable_auth, enable_auth, equals, on, on_etcd, opened, soon,
+    until,
 };
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{
@@ -441,6 +442,29 @@ async fn a_registration_comes_back_with_its_permission_and_can_be_given_up_witho
         assert!(told, "{refused:?}");
         permit(world, PermissionType::Readwrite, "theirs/").await?;
         until("it is deleted all the same", async || stands().await.is_none()).await;
+        drop(session);
+        disable_auth(world).await
+    })
+    .await
+}
+
+/// Without a new watch, the session would write the key once in each TTL, and notice a deletion only then.
+#[tokio::test]
+async fn a_registration_is_watched_again_once_its_key_may_be_read_again() -> TestResult {
+    on_etcd(async |world: &World| {
+        enable_auth(world).await?;
+        let detour = world.detour()?;
+        let options = tenure::connect_options().with_user("user", "user");
+        let builder = || SessionBuilder::connect_with(&detour.endpoint, options.clone()).ttl(Duration::from_secs(3));
+        let session = opened(builder).await?;
+        let registration = session.register("ours/key", "").await?;
+        equals("watches of this key and the session key", 2.0, async || world.watches().await).await;
+        permit(world, PermissionType::Write, "ours/").await?;
+        detour.link.reset().await;
+        equals("watches after the refusal", 1.0, async || world.watches().await).await;
+        permit(world, PermissionType::Readwrite, "ours/").await?;
+        equals("watches in the end", 2.0, async || world.watches().await).await;
+        registration.withdraw().await?;
         drop(session);
         disable_auth(world).await
     })

@@ -1,4 +1,4 @@
-//! No slot runs twice, at whichever step a replica stalls, is refused or gives up.
+//! No slot runs twice or is skipped, at whichever step a replica stalls, is refused or gives up.
 
 use std::cell::Cell;
 use std::time::{Duration, UNIX_EPOCH};
@@ -70,6 +70,21 @@ async fn at_most_once_holds_whichever_request_is_refused() -> TestResult {
         };
         tokio::join!(replicas, refuse);
         assert_eq!(runs.get(), 1, "refused after {moment:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_slot_is_skipped_because_its_lock_was_lost_before_it_began() -> TestResult {
+    for moment in moments() {
+        let (etcd, one, _) = replicas().await?;
+        let job = one.once("job");
+        let lose = async {
+            sleep(moment).await;
+            etcd.expire(one.lease_id());
+        };
+        let (claimed, ()) = tokio::join!(job.claim("slot"), lose);
+        assert!(claimed?.is_some(), "lost after {moment:?}");
     }
     Ok(())
 }

@@ -424,3 +424,25 @@ async fn a_slot_that_was_made_up_for_by_hand_is_not_missed() -> TestResult {
     }
     Ok(())
 }
+
+/// The schedule has no gap at its start, and two later. At the second, etcd does not answer at first.
+#[tokio::test(start_paused = true)]
+async fn a_schedule_that_lives_on_looks_for_runs_by_hand_after_each_gap() -> TestResult {
+    let etcd = etcd_at("03:00");
+    let job = report(&etcd).await?;
+    let mut schedule = job.claim_every(HOUR)?;
+    schedule.next().await?.ok_or("no slot")?.1.done().await?;
+    for (by_hand, stall) in [("04:00", Duration::ZERO), ("06:00", 3 * SECOND)] {
+        sleep(2 * HOUR).await;
+        job.run(format!("2021-11-27T{by_hand}:00Z"), || async {}).await?;
+        etcd.freeze();
+        let resume = async {
+            sleep(stall).await;
+            etcd.resume();
+        };
+        let (next, ()) = tokio::join!(schedule.next(), resume);
+        next?.ok_or("no slot")?.1.done().await?;
+        assert_eq!(status(etcd.client().await?).await?.given_up(), None, "{by_hand}");
+    }
+    Ok(())
+}
