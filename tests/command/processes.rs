@@ -404,6 +404,37 @@ async fn a_process_that_cleans_up_gets_no_second_signal() -> TestResult {
     .await
 }
 
+/// The inner `tenure` passes the signal on, and ends while the outer one is slow to look at its processes.
+#[cfg(target_env = "gnu")]
+#[tokio::test]
+async fn a_process_below_a_tenure_that_ends_at_once_gets_no_second_signal() -> TestResult {
+    const SLOW_LINKS: &str = r#"
+        #include <fcntl.h>
+        #include <string.h>
+        #include <unistd.h>
+        ssize_t readlink(const char *path, char *target, size_t length) {
+            if (strstr(path, "/exe")) usleep(100000);
+            return readlinkat(AT_FDCWD, path, target, length);
+        }
+    "#;
+    on_etcd(async |world: &World| {
+        let inner = format!("env --unset=LD_PRELOAD {TENURE} join {PATIENT} group value");
+        let mut lock = words(world, &format!("lock name {PATIENT} -- {inner}"));
+        lock.env("LD_PRELOAD", crate::late_helper::library(world, SLOW_LINKS).await?);
+        let clean = r#"trap \"echo again\" TERM; echo cleaning; read word; echo done; exit"#;
+        let program = format!(r#"sh -c 'trap "{clean}" TERM; echo ready; read word'"#);
+        let mut script = Script::start(lock, &format!("exec 3<&0; {program} <&3 & wait"))?;
+        script.running.says("ready").await?;
+        script.running.signal("-TERM").await?;
+        script.running.says("cleaning").await?;
+        script.note("until its other processes have ended").await?;
+        script.input = None;
+        assert_eq!(script.running.line().await?, "done");
+        script.running.ends_with(143).await
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_group_that_a_supervisor_has_made_is_told_after_the_supervisor() -> TestResult {
     on_etcd(async |world: &World| {

@@ -47,25 +47,23 @@ impl Processes {
         }
         let all = self.all();
         let Some(all) = all.as_ref() else { return true };
-        // This comes first, so that it sees nothing that the processes do to clean up.
+        // These come first, so that they see nothing that the processes do to clean up.
         let living = all.living();
+        let beside_group = self.reached().request(signal, &living);
         // The group is told before the others. Otherwise a shell could see its step end, and begin the next one.
         let is_sent = all.signal_group(signal);
         all.signal_group(Signal::CONT);
-        self.tell_beside_group(&living, signal);
+        for process in beside_group {
+            process.tell(signal);
+        }
         // Some systems do not let anybody signal a group that has ended.
         is_sent || self.has_child_ended()
     }
 
     /// The terminal has sent `signal` to the child's group.
     pub(crate) fn typed(&self, signal: Signal) {
-        if let Some(all) = self.all().as_ref() {
-            self.tell_beside_group(&all.living(), signal);
-        }
-    }
-
-    fn tell_beside_group(&self, living: &[Descendant], signal: Signal) {
-        for process in self.reached().request(signal, living) {
+        let Some(living) = self.all().as_ref().map(Descendants::living) else { return };
+        for process in self.reached().request(signal, &living) {
             process.tell(signal);
         }
     }
