@@ -54,16 +54,19 @@ const HOLD_UP: &str = r#"
         if (launches(args)) reach("after-start");
         return error;
     }
-    // The message for the helper has 12 bytes, and that for the launcher has one.
+    // The gate gets the byte 0, and tokio's signal handler sends a 1.
+    static int opens(const char *bytes, size_t length) { return length == 1 && !*bytes && is_watchdog(); }
+    ssize_t send(int socket, const void *bytes, size_t length, int flags) {
+        if (opens(bytes, length)) reach("before-opening");
+        ssize_t sent = NEXT(send)(socket, bytes, length, flags);
+        if (opens(bytes, length)) reach("after-opening");
+        return sent;
+    }
     ssize_t write(int file, const void *bytes, size_t length) {
+        // Older versions of Rust open the gate with this call.
+        if (opens(bytes, length)) return send(file, bytes, length, 0);
         if (length == 12 && is_watchdog()) reach("before-deadline");
         return NEXT(write)(file, bytes, length);
-    }
-    ssize_t send(int socket, const void *bytes, size_t length, int flags) {
-        if (length == 1 && is_watchdog()) reach("before-opening");
-        ssize_t sent = NEXT(send)(socket, bytes, length, flags);
-        if (length == 1 && is_watchdog()) reach("after-opening");
-        return sent;
     }
     // A signal interrupts the first wait of each launcher.
     ssize_t recv(int socket, void *bytes, size_t length, int flags) {
