@@ -461,7 +461,8 @@ async fn a_registration_is_watched_again_once_its_key_may_be_read_again() -> Tes
         equals("watches of this key and the session key", 2.0, async || world.watches().await).await;
         permit(world, PermissionType::Write, "ours/").await?;
         detour.link.reset().await;
-        equals("watches after the refusal", 1.0, async || world.watches().await).await;
+        // The session logs in again before it believes the refusal.
+        world.settled_requests(1.0).await;
         permit(world, PermissionType::Readwrite, "ours/").await?;
         equals("watches in the end", 2.0, async || world.watches().await).await;
         registration.withdraw().await?;

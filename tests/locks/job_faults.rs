@@ -81,7 +81,7 @@ async fn no_slot_is_skipped_because_its_lock_was_lost_before_it_began() -> TestR
         let job = one.once("job");
         let lose = async {
             sleep(moment).await;
-            etcd.expire(one.lease_id());
+            stall(&etcd, &one, 2 * LONG).await;
         };
         let (claimed, ()) = tokio::join!(job.claim("slot"), lose);
         assert!(claimed?.is_some(), "lost after {moment:?}");
