@@ -18,7 +18,8 @@ use crate::late_helper::library;
 use crate::processes::{PATIENT, Script, lives};
 
 /// A library that stops `tenure` at the moments that `STOP` names, and delays one thread at those that `SLOW` names.
-/// Each stop leaves a file with the name of its moment, and so does a launcher that waits.
+/// `LAG` delays each message for the helper. Each stop leaves a file with the name of its moment, and a launcher that
+/// waits leaves one, too.
 const HOLD_UP: &str = r#"
     #define _GNU_SOURCE
     #include <dlfcn.h>
@@ -66,6 +67,7 @@ const HOLD_UP: &str = r#"
         // Older versions of Rust open the gate with this call.
         if (opens(bytes, length)) return send(file, bytes, length, 0);
         if (length == 12 && is_watchdog()) reach("before-deadline");
+        if (length == 12 && is_watchdog() && getenv("LAG")) usleep(150000);
         return NEXT(write)(file, bytes, length);
     }
     // A signal interrupts the first wait of each launcher.
@@ -191,7 +193,7 @@ async fn no_work_begins_when_sigterm_is_due() -> TestResult {
         held.gives_up().await?;
         // On a busy machine, SIGKILL can be due by now.
         let notes = held.script.last_notes().await?;
-        assert!(notes.contains("sending SIGTERM") || notes.contains("tenure: lost"), "{notes}");
+        assert!(notes.matches("sending SIGTERM").count() == 1 || notes.contains("tenure: lost"), "{notes}");
         held.detour.link.set(Mode::Pass);
         forget_all(world).await
     })
@@ -230,6 +232,7 @@ async fn the_work_ends_in_time_after_a_short_stop_and_a_long_one() -> TestResult
         held.stops("before-deadline").await?;
         held.runs_down_to(7).await;
         held.script.running.signal("-CONT").await?;
+        held.stops("after-opening").await?;
         let work = held.script.running.line().await?;
         held.expires().await;
         assert!(!lives(&work), "it works beside the next holder");
@@ -240,7 +243,7 @@ async fn the_work_ends_in_time_after_a_short_stop_and_a_long_one() -> TestResult
     .await
 }
 
-/// The lease is renewed meanwhile.
+/// The lease is renewed meanwhile. Nor may the gate wait for ever for a message that is not late.
 #[tokio::test]
 async fn a_start_that_takes_longer_than_the_ttl_kills_no_work() -> TestResult {
     on_etcd(async |world| {
@@ -251,7 +254,7 @@ async fn a_start_that_takes_longer_than_the_ttl_kills_no_work() -> TestResult {
             held.script.running.says("done").await?;
             held.script.running.ends_with(0).await
         };
-        try_join_all(["SLOW=before-start", "SLOW=after-start"].map(case)).await.map(drop)
+        try_join_all(["SLOW=before-start", "SLOW=after-start", "LAG=on"].map(case)).await.map(drop)
     })
     .await
 }

@@ -4,10 +4,12 @@
 use std::fs;
 use std::panic::AssertUnwindSafe;
 use std::process::Stdio;
+use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
 use tokio::process::{ChildStderr, ChildStdin, Command};
+use tokio::time::sleep;
 
 use crate::cli::{code, output};
 use crate::common::command::{Running, program, tenure};
@@ -319,12 +321,13 @@ async fn a_command_that_cleans_up_while_renewals_recover_is_told_once_and_gives_
     on_etcd(async |world: &World| {
         let detour = world.detour()?;
         let lock = words(world, &format!("lock name --ttl=10s {PATIENT} --endpoints={}", detour.endpoint));
-        let clean = r#"trap "echo again" TERM; echo cleaning; sleep 0.5; echo slept; read word; exit 3"#;
+        let clean = r#"trap "echo again" TERM; echo cleaning; read word; exit 3"#;
         let mut script = Script::start(lock, &format!("trap '{clean}' TERM; echo $$; read word"))?;
         let command = script.running.line().await?;
         detour.link.set(Mode::Freeze);
         script.running.says("cleaning").await?;
-        assert_eq!(script.running.line().await?, "slept");
+        // The watchdog looks four times a second, and must not send SIGTERM again.
+        sleep(Duration::from_millis(400)).await;
 
         detour.link.set(Mode::Pass);
         let lease = world.leases().await[0];
@@ -334,6 +337,7 @@ async fn a_command_that_cleans_up_while_renewals_recover_is_told_once_and_gives_
         until("the watchdog has had a second", async || seconds_left().await <= 8).await;
         script.input = None;
         script.running.ends_with(125).await?;
+        assert_eq!(script.running.lines.next_line().await?, None);
         forget_all(world).await
     })
     .await

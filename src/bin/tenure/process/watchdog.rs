@@ -27,6 +27,9 @@ pub(crate) const KILL_MARGIN: Duration = Duration::from_millis(500);
 /// The longest sleep, because timers stop while the machine sleeps.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How often the kill helper is told one deadline. If each write is slow, the command has to start all the same.
+const MAX_MESSAGES_PER_DEADLINE: usize = 3;
+
 /// The strongest signal that the command got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Escalation {
@@ -79,10 +82,12 @@ impl WatchdogConfig {
     fn run(mut self, gate: Gate, over: &AtomicBool) -> Escalation {
         let mut gate = Some(gate);
         let mut done = Escalation::Nothing;
-        let mut known_to_helper = None;
+        let mut last_deadline = None;
         while !over.load(Ordering::Acquire) {
-            if known_to_helper != Some(self.hold.deadline()) {
-                known_to_helper = self.inform_helper();
+            let deadline = self.hold.deadline();
+            if last_deadline != Some(deadline) {
+                last_deadline = Some(deadline);
+                self.inform_helper(deadline);
             }
             // Read again, because this process may have been stopped meanwhile.
             let remaining = self.hold.deadline().remaining();
@@ -99,30 +104,28 @@ impl WatchdogConfig {
                 done = due;
                 let _ = self.escalations.send(due);
             }
-            if due != Escalation::Nothing {
+            match gate.take() {
+                Some(gate) if due == Escalation::Nothing => gate.open(),
                 // This also ends a launcher that ignores SIGTERM.
-                gate = None;
-            }
-            if known_to_helper.is_none() {
-                continue;
-            }
-            if let Some(gate) = gate.take() {
-                gate.open();
+                shut => drop(shut),
             }
             thread::park_timeout(nap(remaining, self.ttl));
         }
         done
     }
 
-    /// Tells the kill helper the time that remains, and returns its deadline. Returns `None` if this process was held
-    /// up on the way, so that the helper has got too much time.
-    fn inform_helper(&mut self) -> Option<Deadline> {
-        let deadline = self.hold.deadline();
-        let told = deadline.remaining();
-        // Later than the watchdog itself, which may hear of a renewal in the last moment.
-        self.kill_helper.allow(self.processes.id, told.saturating_sub(KILL_MARGIN / 2));
-        let delay = told.saturating_sub(deadline.remaining());
-        (delay < KILL_MARGIN / 4).then_some(deadline)
+    /// Tells the kill helper the time that remains. If this process is held up on the way, the helper gets too much
+    /// time, so it is told again.
+    fn inform_helper(&mut self, deadline: Deadline) {
+        for _ in 0..MAX_MESSAGES_PER_DEADLINE {
+            let told = deadline.remaining();
+            // Later than the watchdog itself, which may hear of a renewal in the last moment.
+            self.kill_helper.allow(self.processes.id, told.saturating_sub(KILL_MARGIN / 2));
+            let delay = told.saturating_sub(deadline.remaining());
+            if delay < KILL_MARGIN / 4 {
+                return;
+            }
+        }
     }
 }
 
