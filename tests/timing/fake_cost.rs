@@ -18,9 +18,8 @@ fn processor_time() -> Duration {
 
 /// Calls `work` so many times, and returns how many bare reads take as long as all calls together.
 ///
-/// Work and reads take turns, because the speed of a shared machine can double within a second.
-async fn in_reads(etcd: &FakeEtcd, calls: u32, work: impl AsyncFn() -> Result<()>) -> Result<f64> {
-    const READS: u32 = 50;
+/// `READS` reads follow each call, because the speed of a shared machine can double within a second.
+async fn in_reads<const READS: u32>(etcd: &FakeEtcd, calls: u32, work: impl AsyncFn() -> Result<()>) -> Result<f64> {
     let mut client = etcd.client().await?;
     let (mut working, mut reading) = (Duration::ZERO, Duration::ZERO);
     for _ in 0..calls {
@@ -47,7 +46,7 @@ async fn thousands_of_renewals_take_little() -> Result<()> {
         sleep(3 * TTL).await;
         Ok(())
     };
-    let reads = in_reads(&etcd, 60, renew).await? / 3_240.0;
+    let reads = in_reads::<50>(&etcd, 60, renew).await? / 3_240.0;
     println!("each of 3,240 renewals took as long as {reads:.1} reads");
     assert!(reads < 8.0, "{reads}");
     assert!(sessions.iter().all(|session| session.health().borrow().is_safe()));
@@ -61,13 +60,9 @@ async fn a_thousand_turns_take_little() -> Result<()> {
     let etcd = FakeEtcd::new();
     let session = etcd.session(TTL).await?;
     let mutex = session.mutex("jobs");
-    let take_turns = async || {
-        for _ in 0..20 {
-            mutex.lock().await?.unlock().await?;
-        }
-        Ok(())
-    };
-    let reads = in_reads(&etcd, 50, take_turns).await? / 1_000.0;
+    let take_turn = async || mutex.lock().await?.unlock().await;
+    // As many reads as a turn has requests. In a long row, some processors make reads three times as fast, but no turns.
+    let reads = in_reads::<2>(&etcd, 1_000, take_turn).await? / 1_000.0;
     println!("each of 1,000 turns took as long as {reads:.1} reads");
     assert!(reads < 12.0, "{reads}");
     Ok(())
