@@ -516,6 +516,68 @@ async fn each_tenure_ends_the_processes_of_its_own_command() -> TestResult {
     .await
 }
 
+/// With these arguments, `unshare` starts a program as the first process of a container. That process adopts all
+/// orphans.
+const CONTAINER: [&str; 5] = ["--pid", "--fork", "--kill-child", "--mount-proc", "setsid"];
+
+async fn skips_containers() -> bool {
+    let works = Command::new("unshare").args(CONTAINER).arg("true").status().await.is_ok_and(|status| status.success());
+    if !works {
+        crate::common::skip("this user may not make a PID namespace");
+    }
+    !works
+}
+
+fn in_container(world: &World, line: &str) -> Command {
+    let mut command = program("unshare", world, &CONTAINER);
+    command.arg(TENURE).args(line.split_whitespace());
+    command
+}
+
+/// Its parent is a `tenure`, but one that passes no signal on to it.
+#[tokio::test]
+async fn an_orphan_that_tenure_has_adopted_in_a_container_gets_sigterm() -> TestResult {
+    if skips_containers().await {
+        return Ok(());
+    }
+    on_etcd(async |world: &World| {
+        let step = r#"timeout 600 sh -c 'trap "echo cleaning >&2; exit" TERM; echo ready; read word'"#;
+        let inner = format!("-- {TENURE} lock {PATIENT} inner");
+        for (before, end, code) in [("", "kill -KILL $$", 137), ("", "kill 1", 143), (&inner, "kill -KILL $$", 137)] {
+            let lock = in_container(world, &format!("lock {PATIENT} name {before}"));
+            let mut script = Script::start(lock, &format!("exec 3<&0; ({step} <&3 &) | read word; {end}; read word"))?;
+            script.note("cleaning").await?;
+            script.running.ends_with(code).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Below `join`, the program becomes an orphan while it cleans up. A second signal would print a line.
+#[tokio::test]
+async fn the_command_of_an_inner_tenure_gets_one_sigterm_in_a_container() -> TestResult {
+    if skips_containers().await {
+        return Ok(());
+    }
+    on_etcd(async |world: &World| {
+        let cleans_up = async |name: &str, inner: &str| -> TestResult {
+            let lock = in_container(world, &format!("lock {PATIENT} {name} -- {TENURE} {inner} {PATIENT}"));
+            let clean = r#"trap \"echo again\" TERM; echo cleaning; read word; echo done; exit"#;
+            let program = format!(r#"sh -c 'trap "{clean}" TERM; kill 1; read word'"#);
+            let mut script = Script::start(lock, &format!("exec 3<&0; {program} <&3 & wait"))?;
+            script.running.says("cleaning").await?;
+            script.note("until its other processes have ended").await?;
+            script.input = None;
+            assert_eq!(script.running.line().await?, "done", "{inner}");
+            script.running.ends_with(143).await
+        };
+        tokio::try_join!(cleans_up("first", "join group value"), cleans_up("second", "lock inner"))?;
+        Ok(())
+    })
+    .await
+}
+
 /// "No such file or directory" alone reads as if the command were missing.
 #[tokio::test]
 async fn a_missing_proc_is_named() -> TestResult {

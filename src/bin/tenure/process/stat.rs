@@ -57,8 +57,10 @@ impl Descendant {
         })
     }
 
+    /// Process 1 does not count. In a container it can be a `tenure`, and adopts orphans that it has not started.
     pub(crate) fn is_child_of_tenure(&self) -> bool {
-        self.parent.and_then(program).is_some_and(|parent| Some(parent) == program(getpid()))
+        let parent = self.parent.filter(|parent| !parent.is_init());
+        parent.and_then(program).is_some_and(|parent| Some(parent) == program(getpid()))
     }
 
     pub(super) fn may_be_shell(&self) -> bool {
