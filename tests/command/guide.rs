@@ -1,17 +1,18 @@
 //! The guide's blocks of Rust do what their pages say. `tests/blocks` tests those that need further crates.
 
 use std::future::pending;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use crate::common::soon;
 use anyhow::Result;
 use block_macro::block;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use tenure::testing::{Etcd, FakeEtcd};
-use tenure::{Error, FencingToken, Leadership, Loss, Session};
+use tenure::{Error, FencingToken, Leadership, Loss, Mutex, Session};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, advance, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -206,6 +207,93 @@ async fn a_guard_without_a_variable_protects_nothing() -> Result<()> {
     let other = Session::connect(etcd.endpoints()).await?.mutex("name");
     let work = async || assert!(matches!(other.try_with_for(TTL, async |_| ()).await, Ok(Some(()))));
     block!(mistakes, 3);
+    Ok(())
+}
+
+/// The steps of a thread that indexes pages. Each step blocks until the test lets it finish.
+struct Steps {
+    /// The page of the present step. The channel closes when the thread has ended.
+    page: watch::Receiver<u32>,
+    finish: mpsc::Sender<()>,
+}
+
+impl Steps {
+    /// Starts the block for blocking work, and returns it when its first step has begun.
+    async fn start(mutex: Mutex, last_page: u32) -> Result<(Self, BoxFuture<'static, Result<()>>)> {
+        let (begin, mut page) = watch::channel(0);
+        let (finish, may_finish) = mpsc::channel();
+        let pages = 1..=last_page;
+        let index = move |page| {
+            begin.send_replace(page);
+            may_finish.recv()
+        };
+        let mut block = Box::pin(async move {
+            block!(mistakes, 5);
+            Ok(())
+        });
+        tokio::select! {
+            ended = &mut block => panic!("the block has ended before its first step: {ended:?}"),
+            begun = soon("the first step begins", page.changed()) => begun?,
+        }
+        Ok((Self { page, finish }, block))
+    }
+
+    /// Finishes the present step. Returns whether another one has begun.
+    async fn next(&mut self) -> bool {
+        self.finish.send(()).expect("the thread is in a step");
+        soon("the thread goes on or ends", self.page.changed()).await.is_ok()
+    }
+}
+
+#[tokio::test]
+async fn a_thread_with_the_guard_keeps_the_lock_after_a_timeout_and_an_abort() -> Result<()> {
+    let (etcd, session) = start().await?;
+    let other = Session::connect(etcd.endpoints()).await?;
+    for end in ["timeout", "abort", "awaited"] {
+        let (mut steps, block) = Steps::start(session.mutex(end), 2).await?;
+        let mut waiter = other.mutex(end).enqueue().await?;
+        let mut awaited = None;
+        match end {
+            "timeout" => assert!(timeout(Duration::from_millis(1), block).await.is_err()),
+            "abort" => {
+                let task = tokio::spawn(block);
+                task.abort();
+                assert!(task.await.is_err_and(|error| error.is_cancelled()));
+            }
+            _ => awaited = Some(tokio::spawn(block)),
+        }
+        for has_next in [true, false] {
+            // A release in the background would reach etcd before these requests have their answers.
+            session.mutex("another").lock().await?.unlock().await?;
+            assert_eq!(waiter.position().await?, 1, "{end}: the lock is released while the thread works");
+            assert_eq!(steps.next().await, has_next, "{end}");
+        }
+        let _guard = soon("the waiter holds", waiter.granted()).await?;
+        if let Some(task) = awaited {
+            soon("the block ends", task).await??;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_thread_with_the_guard_fails_if_its_key_is_deleted_also_in_the_last_step() -> Result<()> {
+    let (etcd, session) = start().await?;
+    let other = Session::connect(etcd.endpoints()).await?.mutex("name");
+    // Only `unlock` can fail after the last step, and only `is_valid` can end work without one.
+    for last_page in [1, u32::MAX] {
+        let (mut steps, block) = Steps::start(session.mutex("name"), last_page).await?;
+        let mut waiter = other.enqueue().await?;
+        assert!(other.force_release(other.queue().await?[0].token()).await?);
+        let next = soon("the waiter holds", waiter.granted()).await?;
+        soon("the thread ends", async { while steps.next().await {} }).await;
+        let error = soon("the block ends", block).await.expect_err("the lock was lost");
+        match last_page {
+            1 => assert!(matches!(error.downcast_ref(), Some(Error::Lost(Loss::Deleted))), "{error}"),
+            _ => assert_eq!(error.to_string(), "the lock is lost"),
+        }
+        next.unlock().await?;
+    }
     Ok(())
 }
 
