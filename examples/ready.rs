@@ -44,7 +44,7 @@ async fn run() -> anyhow::Result<()> {
     Ok(led.and(closed)?)
 }
 
-/// The work of one term. It is dropped when the term ends.
+/// The work of one term. It is dropped when the term ends, but threads and tasks that it has spawned go on.
 async fn lead(term: Arc<tenure::Leadership>) -> anyhow::Result<()> {
     tracing::info!("leading with token {}", term.token());
     std::future::pending().await

@@ -47,7 +47,8 @@ impl Election {
     /// default is 0: `run` polls the work once more, and drops it. Set a longer time if the work has to save its state.
     /// After a loss there is no grace, so [clean up in `Drop`](crate::guide::mistakes#a-flag-outlives-the-term).
     ///
-    /// The work never continues after the deadline of the lease.
+    /// The work is dropped at the deadline of the lease at the latest. Threads and tasks that it has spawned
+    /// [go on](crate::guide::mistakes#dropped-work-goes-on).
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -66,7 +67,7 @@ impl Election {
     /// If renewals fail when this replica is elected, `run` keeps the term, and calls `work` when they are acknowledged
     /// again.
     ///
-    /// The next leader starts after your work has been dropped. Tasks that your work has spawned are not dropped:
+    /// The next leader starts after your work has been dropped. That stops no thread or task that the work has spawned:
     /// set a grace period, let them watch `ending`, and [await them](crate::guide::elections#ending-and-grace) in the
     /// work. Otherwise they can run beside the next leader.
     ///
@@ -110,6 +111,7 @@ impl Election {
     /// # Cancel safety
     ///
     /// If you drop the future, the work is dropped, and the leadership or candidacy is given up in the background.
+    /// There is no grace period, so spawned threads and tasks can run beside the next leader.
     pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, mut work: F) -> Result<()>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
