@@ -37,7 +37,7 @@ async fn run() -> anyhow::Result<()> {
 
     // `run` campaigns, leads, and campaigns again, until Ctrl-C or SIGTERM. When a term is about to end, `ending`
     // fires. The work then has two seconds to finish, and only after that the next replica leads. `run` drops work
-    // that takes longer, which stops no thread or task that the work has spawned.
+    // that takes longer. Threads and tasks that the work has spawned would go on.
     tracing::info!("{name} is a candidate; Ctrl-C to stop");
     let election = session.election("examples/leader").grace(Duration::from_secs(2));
     let ran = election.run(name.as_str(), shutdown, lead).await;

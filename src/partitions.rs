@@ -113,8 +113,8 @@ impl Partitions {
     /// Sets how long the work of a partition may continue after [`ending`](Partition::ending) has fired. The default is
     /// 0.
     ///
-    /// The work is dropped at the deadline of the lease at the latest. Threads and tasks that it has spawned
-    /// [go on](crate::guide::mistakes#dropped-work-goes-on).
+    /// Once the deadline of the lease has passed, the work is dropped at its next `await`, even within the grace
+    /// period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -154,7 +154,7 @@ impl Partitions {
     /// # Cancel safety
     ///
     /// If you drop the future, all work is dropped. The partitions are released, and the session leaves the group, in
-    /// the background. There is no grace period, so spawned threads and tasks can run beside the next holder.
+    /// the background. The work then gets no grace period, so spawned threads and tasks can run beside the next holder.
     pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, work: F) -> Result<()>
     where
         F: FnMut(Arc<Partition>) -> Fut,

@@ -47,8 +47,8 @@ impl Election {
     /// default is 0: `run` polls the work once more, and drops it. Set a longer time if the work has to save its state.
     /// After a loss there is no grace, so [clean up in `Drop`](crate::guide::mistakes#a-flag-outlives-the-term).
     ///
-    /// The work is dropped at the deadline of the lease at the latest. Threads and tasks that it has spawned
-    /// [go on](crate::guide::mistakes#dropped-work-goes-on).
+    /// Once the deadline of the lease has passed, the work is dropped at its next `await`, even within the grace
+    /// period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -111,7 +111,7 @@ impl Election {
     /// # Cancel safety
     ///
     /// If you drop the future, the work is dropped, and the leadership or candidacy is given up in the background.
-    /// There is no grace period, so spawned threads and tasks can run beside the next leader.
+    /// The work then gets no grace period, so spawned threads and tasks can run beside the next leader.
     pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, mut work: F) -> Result<()>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
