@@ -7,15 +7,16 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use crate::common::soon;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use block_macro::block;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tenure::testing::{Etcd, FakeEtcd};
-use tenure::{Error, FencingToken, Leadership, Loss, Mutex, Session};
-use tokio::sync::{Notify, watch};
+use tenure::{Error, FencingToken, Guard, Leadership, Loss, Lost, Mutex, Session, Ticket};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, advance, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -210,11 +211,28 @@ async fn a_guard_without_a_variable_protects_nothing() -> Result<()> {
     Ok(())
 }
 
+/// A mutex that tells the test what the guard of a block knows.
+struct ReportingMutex {
+    mutex: Mutex,
+    report: oneshot::Sender<Lost>,
+}
+
+impl ReportingMutex {
+    async fn lock(self) -> Result<Guard> {
+        let guard = self.mutex.lock().await?;
+        self.report.send(guard.lost()).expect("the test listens");
+        Ok(guard)
+    }
+}
+
 /// The steps of a thread that indexes pages. Each step blocks until the test lets it finish.
 struct Steps {
     /// The page of the present step. The channel closes when the thread has ended.
     page: watch::Receiver<u32>,
     finish: mpsc::Sender<()>,
+    /// Completes when the thread's guard knows that its hold has ended.
+    lost: Lost,
+    tracker: TaskTracker,
 }
 
 impl Steps {
@@ -222,26 +240,41 @@ impl Steps {
     async fn start(mutex: Mutex, last_page: u32) -> Result<(Self, BoxFuture<'static, Result<()>>)> {
         let (begin, mut page) = watch::channel(0);
         let (finish, may_finish) = mpsc::channel();
+        let (report, lost) = oneshot::channel();
+        let mutex = ReportingMutex { mutex, report };
+        let tracker = TaskTracker::new();
         let pages = 1..=last_page;
         let index = move |page| {
             begin.send_replace(page);
             may_finish.recv()
         };
-        let mut block = Box::pin(async move {
+        let handler = async move |tracker: TaskTracker| {
             block!(mistakes, 5);
             Ok(())
-        });
+        };
+        let mut block = Box::pin(handler(tracker.clone()));
         tokio::select! {
             ended = &mut block => panic!("the block has ended before its first step: {ended:?}"),
             begun = soon("the first step begins", page.changed()) => begun?,
         }
-        Ok((Self { page, finish }, block))
+        Ok((Self { page, finish, lost: lost.await?, tracker }, block))
     }
 
     /// Finishes the present step. Returns whether another one has begun.
     async fn next(&mut self) -> bool {
         self.finish.send(()).expect("the thread is in a step");
         soon("the thread goes on or ends", self.page.changed()).await.is_ok()
+    }
+
+    /// Finishes two steps. Checks in each that `waiter` still waits behind the thread, whose lock is of `session`.
+    async fn finish_ahead_of(&mut self, waiter: &Ticket, session: &Session) -> Result<()> {
+        for has_next in [true, false] {
+            // A release in the background would reach etcd before these requests have their answers.
+            session.mutex("another").lock().await?.unlock().await?;
+            anyhow::ensure!(waiter.position().await? == 1, "the lock is released while the thread works");
+            anyhow::ensure!(self.next().await == has_next, "the thread does not take two steps");
+        }
+        Ok(())
     }
 }
 
@@ -262,12 +295,7 @@ async fn a_thread_with_the_guard_keeps_the_lock_after_a_timeout_and_an_abort() -
             }
             _ => awaited = Some(tokio::spawn(block)),
         }
-        for has_next in [true, false] {
-            // A release in the background would reach etcd before these requests have their answers.
-            session.mutex("another").lock().await?.unlock().await?;
-            assert_eq!(waiter.position().await?, 1, "{end}: the lock is released while the thread works");
-            assert_eq!(steps.next().await, has_next, "{end}");
-        }
+        steps.finish_ahead_of(&waiter, &session).await.context(end)?;
         let _guard = soon("the waiter holds", waiter.granted()).await?;
         if let Some(task) = awaited {
             soon("the block ends", task).await??;
@@ -276,22 +304,53 @@ async fn a_thread_with_the_guard_keeps_the_lock_after_a_timeout_and_an_abort() -
     Ok(())
 }
 
+/// A `JoinHandle` owns what its thread has returned.
+#[tokio::test]
+async fn a_kept_handle_of_a_thread_does_not_keep_the_lock() -> Result<()> {
+    let (etcd, session) = start().await?;
+    // The block has the handle, and nobody polls it until the waiter holds.
+    let (mut steps, block) = Steps::start(session.mutex("name"), 2).await?;
+    let mut waiter = Session::connect(etcd.endpoints()).await?.mutex("name").enqueue().await?;
+    steps.finish_ahead_of(&waiter, &session).await?;
+    let _guard = soon("the waiter holds", waiter.granted()).await?;
+    soon("the block ends", block).await
+}
+
+/// The `timeout` drops the thread's handle, so only the tracker can wait for the thread.
+#[tokio::test]
+async fn a_shutdown_after_a_timeout_keeps_the_lock_until_the_thread_has_ended() -> Result<()> {
+    let (etcd, session) = start().await?;
+    let (mut steps, block) = Steps::start(session.mutex("name"), 2).await?;
+    let mut waiter = Session::connect(etcd.endpoints()).await?.mutex("name").enqueue().await?;
+    assert!(timeout(Duration::from_millis(1), block).await.is_err());
+    let tracker = steps.tracker.clone();
+    let shutdown = async {
+        tracker.close();
+        soon("the tracker is empty", tracker.wait()).await;
+        session.close().await
+    };
+    let (closed, finished) = tokio::join!(shutdown, steps.finish_ahead_of(&waiter, &session));
+    closed?;
+    finished?;
+    let _guard = soon("the waiter holds", waiter.granted()).await?;
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_thread_with_the_guard_fails_if_its_key_is_deleted_also_in_the_last_step() -> Result<()> {
     let (etcd, session) = start().await?;
     let other = Session::connect(etcd.endpoints()).await?.mutex("name");
-    // Only `unlock` can fail after the last step, and only `is_valid` can end work without one.
-    for last_page in [1, u32::MAX] {
+    // Only the check after the loop can fail after the last step, and only the one in the loop can prevent a step.
+    for last_page in [1, 2] {
         let (mut steps, block) = Steps::start(session.mutex("name"), last_page).await?;
         let mut waiter = other.enqueue().await?;
         assert!(other.force_release(other.queue().await?[0].token()).await?);
         let next = soon("the waiter holds", waiter.granted()).await?;
-        soon("the thread ends", async { while steps.next().await {} }).await;
+        // The session watches the key only once the hold is about 0.2 s old.
+        assert_eq!(soon("the guard knows", &mut steps.lost).await, Loss::Deleted);
+        assert!(!steps.next().await, "a step begins after the loss");
         let error = soon("the block ends", block).await.expect_err("the lock was lost");
-        match last_page {
-            1 => assert!(matches!(error.downcast_ref(), Some(Error::Lost(Loss::Deleted))), "{error}"),
-            _ => assert_eq!(error.to_string(), "the lock is lost"),
-        }
+        assert_eq!(error.to_string(), "the lock is lost");
         next.unlock().await?;
     }
     Ok(())
