@@ -143,6 +143,7 @@ impl Partitions {
     /// All work runs in this one future, so it is concurrent but not parallel. Busy partitions take turns. Spawn tasks
     /// for work that needs much CPU time, and let them watch `ending`. Set a grace period, and
     /// [await them](crate::guide::elections#ending-and-grace) in the work, or they can run beside the next holder.
+    /// If the work returns early or panics, `run` does not wait for them.
     ///
     /// # Errors
     ///

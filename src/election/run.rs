@@ -71,6 +71,9 @@ impl Election {
     /// set a grace period, let them watch `ending`, and [await them](crate::guide::elections#ending-and-grace) in the
     /// work. Otherwise they can run beside the next leader.
     ///
+    /// If the work returns early or panics, `run` does not wait for them either, whatever the grace period is. So after
+    /// a failure, stop and await them before you return.
+    ///
     /// After a term that was shorter than the session's TTL, `run` pauses before it campaigns again. The pauses double
     /// from 10 ms up to the TTL, until a term lasts that long. A random part of up to the same length is added to each.
     /// During a pause, this replica is no candidate. If your work can fail, or is finished at some point, use

@@ -40,6 +40,9 @@ impl Partition {
 
     /// Returns a token that is cancelled when the work has to stop: if the partition moves, if renewals fail, or at
     /// shutdown. It is cancelled at the latest when the hold has ended.
+    ///
+    /// Each call returns a new token. Cancelling it does not end the hold, and does not cancel the tokens of other
+    /// calls. So the work can use it to [stop its own threads](crate::guide::elections#ending-and-grace).
     #[must_use]
     pub fn ending(&self) -> CancellationToken {
         self.ending.child_token()

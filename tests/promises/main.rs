@@ -10,6 +10,7 @@ mod calls;
 mod cases;
 mod logging;
 mod stage;
+mod threads;
 mod trying;
 mod waiting;
 mod working;
