@@ -113,8 +113,8 @@ impl Partitions {
     /// Sets how long the work of a partition may continue after [`ending`](Partition::ending) has fired. The default is
     /// 0.
     ///
-    /// Once the deadline of the lease has passed, the work is dropped at its next `await`, even within the grace
-    /// period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).
+    /// Once the deadline of the lease has passed, the work is dropped at the next `await` that has to wait, even within
+    /// the grace period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self

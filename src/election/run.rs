@@ -47,8 +47,8 @@ impl Election {
     /// default is 0: `run` polls the work once more, and drops it. Set a longer time if the work has to save its state.
     /// After a loss there is no grace, so [clean up in `Drop`](crate::guide::mistakes#a-flag-outlives-the-term).
     ///
-    /// Once the deadline of the lease has passed, the work is dropped at its next `await`, even within the grace
-    /// period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).
+    /// Once the deadline of the lease has passed, the work is dropped at the next `await` that has to wait, even within
+    /// the grace period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
