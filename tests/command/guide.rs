@@ -327,11 +327,9 @@ async fn a_shutdown_after_a_timeout_keeps_the_lock_until_the_thread_has_ended() 
     let shutdown = async {
         tracker.close();
         soon("the tracker is empty", tracker.wait()).await;
-        session.close().await
+        Ok(session.close().await?)
     };
-    let (closed, finished) = tokio::join!(shutdown, steps.finish_ahead_of(&waiter, &session));
-    closed?;
-    finished?;
+    tokio::try_join!(shutdown, steps.finish_ahead_of(&waiter, &session))?;
     let _guard = soon("the waiter holds", waiter.granted()).await?;
     Ok(())
 }
