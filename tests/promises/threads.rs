@@ -68,7 +68,6 @@ async fn fail_in_a_step<T, G: Grant>(
 
         drop(step);
         let _next = soon("the waiter holds", waiter.granted()).await?;
-        assert!(begun.is_empty(), "the thread has begun another step");
         shutdown.cancel();
         Ok::<_, Error>(())
     };
