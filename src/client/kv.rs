@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use etcd_client::proto::PbTxnRequest;
+use prost::Message as _;
 use tokio::sync::watch as channel;
 use tokio::time::Instant;
 
 use super::denial::{keys_of, name_keys};
 use super::history::History;
 use super::linger::linger;
+use crate::error::note_size;
 use crate::name::Revision;
 use etcd_client::{
     DeleteOptions, DeleteResponse, Error, GetOptions, GetResponse, KvClient, PutOptions, PutResponse, ResponseHeader,
@@ -80,6 +83,7 @@ impl Kv {
     pub(crate) async fn txn(&mut self, txn: Txn) -> Result<TxnResponse, Error> {
         let sent = self.known();
         let reply = self.send_txn(txn.clone()).await;
+        let reply = reply.map_err(|error| note_size(error, PbTxnRequest::from(txn.clone()).encoded_len()));
         let mut reply = reply.map_err(|error| name_keys(error, || keys_of(txn.clone())))?;
         let is_read = |op: &TxnOpResponse| matches!(op, TxnOpResponse::Get(_));
         if sent.may_be_older(reply.header()) && reply.op_responses().iter().all(is_read) {

@@ -1,12 +1,6 @@
 //! Why one call to etcd has failed.
 
-use etcd_client::Txn;
-use etcd_client::proto::PbTxnRequest;
-use prost::Message as _;
-
-use super::status::{
-    OVERLOAD, Verdict, is_abandoned, is_timeout_of_client, is_without_effect, verdict, was_too_large_to_read,
-};
+use super::status::{OVERLOAD, Verdict, is_abandoned, is_timeout_of_client, is_without_effect, verdict};
 use super::text::explain;
 
 /// The error of a call that has a time limit.
@@ -40,12 +34,6 @@ impl CallError {
     /// Returns whether it is proved that etcd has not applied the request, and never will.
     pub(crate) fn is_without_effect(&self) -> bool {
         matches!(self, Self::Etcd(error) if is_without_effect(error))
-    }
-
-    /// Returns whether etcd has not even read `txn`, because it is too large.
-    pub(crate) fn is_too_large(&self, txn: &Txn) -> bool {
-        let size = PbTxnRequest::from(txn.clone()).encoded_len();
-        matches!(self, Self::Etcd(error) if was_too_large_to_read(error, size))
     }
 
     /// Returns whether etcd has refused the request because it cannot keep up.

@@ -2,8 +2,8 @@
 //!
 //! 1. A proxy may answer by itself, with any code and text, also after it has passed the request on. So a code is no
 //!    proof, and neither is a part of a text.
-//! 2. There are three proofs: our own transport has not sent the request; it came after the GOAWAY of HTTP/2; etcd has
-//!    refused it with one of its own whole texts.
+//! 2. There are four proofs: our own transport has not sent the request; it came after the GOAWAY of HTTP/2; etcd has
+//!    refused it with one of its own whole texts; gRPC has refused a message of exactly its size.
 
 use std::error::Error as StdError;
 use std::{fmt, io, iter};
@@ -112,14 +112,25 @@ pub(crate) fn verdict(error: &etcd_client::Error) -> Verdict {
 pub(crate) fn is_without_effect(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else { return false };
     let is_refused = refusal(status.message()).is_some_and(|verdict| verdict != Exhausted);
-    is_refused || was_not_sent(status)
+    is_refused || was_not_sent(status) || was_not_read(status)
 }
 
-/// Returns whether etcd's gRPC server has not read a request of `size` bytes, because that is above its limit. Only the
-/// size tells this from a reply that is too large for `grpc-proxy`, which has the same words.
-pub(super) fn was_too_large_to_read(error: &etcd_client::Error, size: usize) -> bool {
-    let beginning = format!("grpc: received message larger than max ({size} vs. ");
-    matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().starts_with(&beginning))
+/// Notes in `error` if gRPC has refused the request itself, which has `size` bytes. Only the size tells this from a
+/// reply that is too large for `grpc-proxy`, which has the same words.
+pub(crate) fn note_size(mut error: etcd_client::Error, size: usize) -> etcd_client::Error {
+    // The first is from a server, the second from `grpc-proxy` if it does not pass the request on.
+    let beginnings =
+        ["grpc: received", "trying to send"].map(|verb| format!("{verb} message larger than max ({size} vs. "));
+    if let etcd_client::Error::GRpcStatus(status) = &mut error
+        && beginnings.iter().any(|beginning| status.message().starts_with(beginning))
+    {
+        status.set_source(std::sync::Arc::new(TooLargeToRead));
+    }
+    error
+}
+
+fn was_not_read(status: &Status) -> bool {
+    causes(status).any(|cause| cause.is::<TooLargeToRead>())
 }
 
 /// Returns whether the same request may succeed later.
@@ -226,6 +237,10 @@ pub(super) fn is_abandoned(status: &Status) -> bool {
 #[derive(Debug, thiserror::Error)]
 #[error("the member has stopped serving: another one takes over")]
 struct Abandoned;
+
+#[derive(Debug, thiserror::Error)]
+#[error("etcd has not read the request")]
+struct TooLargeToRead;
 
 pub(super) struct Unsent(Status);
 
@@ -334,6 +349,20 @@ mod tests {
     fn each_status_means_what_it_should() {
         for &(code, text, verdict, is_proof) in SEEN {
             assert_eq!(judged(Status::new(code, text)), (verdict, is_proof), "{code:?} {text}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_for_size_is_a_proof_only_with_the_size_of_the_request() {
+        for (text, is_proof) in [
+            ("grpc: received message larger than max (3000008 vs. 2097152)", true),
+            ("trying to send message larger than max (3000008 vs. 1572864)", true),
+            ("grpc: received message larger than max (30000080 vs. 3000008)", false),
+            // A server says so of its reply.
+            ("grpc: trying to send message larger than max (3000008 vs. 1572864)", false),
+        ] {
+            let error = note_size(Status::resource_exhausted(text).into(), 3_000_008);
+            assert_eq!((verdict(&error), is_without_effect(&error)), (Never, is_proof), "{text}");
         }
     }
 

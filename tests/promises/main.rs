@@ -9,6 +9,7 @@ mod blocking;
 mod calls;
 mod cases;
 mod logging;
+mod long_names;
 mod stage;
 mod threads;
 mod trying;

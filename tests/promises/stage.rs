@@ -133,6 +133,8 @@ pub(crate) struct Options {
     /// Sets further options of a job.
     pub(crate) job: fn(Once) -> Once,
     pub(crate) namespace: &'static str,
+    /// How many bytes are added to the name.
+    pub(crate) padding: usize,
 }
 
 /// No test sees the end of a slot with this period.
@@ -146,6 +148,7 @@ pub(crate) const USUAL: Options = Options {
     priority: 0,
     job: |job| job,
     namespace: "",
+    padding: 0,
 };
 
 /// One call, and the etcd that it talks to.
@@ -176,11 +179,12 @@ impl Stage {
         Self::with(session.unwrap(), etcd, call, options).await
     }
 
-    async fn with(session: Session, etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
+    pub(crate) async fn with(session: Session, etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
         let is_virtual = matches!(*etcd, Backend::Fake(_));
+        let name = call.name.to_owned() + &"x".repeat(options.padding);
         let caller = Caller {
-            name: call.name.to_owned(),
-            election: session.election(call.name).grace(options.grace).min_term(SECOND).priority(options.priority),
+            election: session.election(&name).grace(options.grace).min_term(SECOND).priority(options.priority),
+            name,
             owner: OnceLock::new(),
             victim: OnceLock::new(),
             session,
