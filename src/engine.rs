@@ -137,6 +137,13 @@ impl Engine {
         }
     }
 
+    /// Notes that a request is too large for etcd, although it was sent alone. Its reply follows.
+    pub(crate) fn too_large(&mut self, request: &Request) {
+        if request.config.lease == self.context.config.lease {
+            self.report(request.name.prefix().as_bytes(), |queue, _| queue.too_large(request));
+        }
+    }
+
     pub(crate) fn replied(&mut self, request: &Request, reply: Reply) {
         if request.config.lease == self.context.config.lease {
             self.report(request.name.prefix().as_bytes(), |queue, context| queue.replied(context, request, reply));

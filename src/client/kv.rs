@@ -13,8 +13,8 @@ use super::linger::linger;
 use crate::error::note_size;
 use crate::name::Revision;
 use etcd_client::{
-    DeleteOptions, DeleteResponse, Error, GetOptions, GetResponse, KvClient, PutOptions, PutResponse, ResponseHeader,
-    Txn, TxnOpResponse, TxnResponse,
+    DeleteResponse, Error, GetOptions, GetResponse, KvClient, PutOptions, PutResponse, ResponseHeader, Txn,
+    TxnOpResponse, TxnResponse,
 };
 
 /// The client for keys. All of its requests are linearizable.
@@ -67,14 +67,11 @@ impl Kv {
         Ok(reply)
     }
 
-    pub(crate) async fn delete(
-        &mut self,
-        key: impl Into<Vec<u8>>,
-        options: Option<DeleteOptions>,
-    ) -> Result<DeleteResponse, Error> {
-        let key = key.into();
+    pub(crate) async fn delete(&mut self, key: Vec<u8>) -> Result<DeleteResponse, Error> {
         let sent = self.known();
-        let reply = self.client.delete(key.clone(), options).await;
+        let reply = self.client.delete(key.clone(), None).await;
+        // The key is the first and only field of the request, and prost encodes bytes alone in the same way.
+        let reply = reply.map_err(|error| note_size(error, key.encoded_len()));
         let reply = reply.map_err(|error| name_keys(error, || vec![key]))?;
         self.hear(&sent, reply.header());
         Ok(reply)

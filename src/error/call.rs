@@ -1,6 +1,6 @@
 //! Why one call to etcd has failed.
 
-use super::status::{OVERLOAD, Verdict, is_abandoned, is_timeout_of_client, is_without_effect, verdict};
+use super::status::{OVERLOAD, Verdict, is_abandoned, is_timeout_of_client, is_without_effect, verdict, was_too_large};
 use super::text::explain;
 
 /// The error of a call that has a time limit.
@@ -34,6 +34,11 @@ impl CallError {
     /// Returns whether it is proved that etcd has not applied the request, and never will.
     pub(crate) fn is_without_effect(&self) -> bool {
         matches!(self, Self::Etcd(error) if is_without_effect(error))
+    }
+
+    /// Returns whether it is proved that the request is too large for etcd.
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self, Self::Etcd(etcd_client::Error::GRpcStatus(status)) if was_too_large(status))
     }
 
     /// Returns whether etcd has refused the request because it cannot keep up.

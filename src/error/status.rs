@@ -129,6 +129,11 @@ pub(crate) fn note_size(mut error: etcd_client::Error, size: usize) -> etcd_clie
     error
 }
 
+/// Returns whether it is proved that the request itself was too large.
+pub(super) fn was_too_large(status: &Status) -> bool {
+    status.message() == TOO_LARGE || was_not_read(status)
+}
+
 fn was_not_read(status: &Status) -> bool {
     causes(status).any(|cause| cause.is::<TooLargeToRead>())
 }

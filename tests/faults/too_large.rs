@@ -1,9 +1,16 @@
 //! What is too large for etcd is refused at once, and whatever etcd has stored can be read.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crate::common::grpc_proxy::{GrpcProxy, NO_PASSWORDS};
+use crate::common::mesh::{ENVOY, Fate, Mesh, TXN};
 use crate::common::tools::{self, TENURE};
-use crate::common::{self, LONG, TestResult, World, on_etcd, soon, until};
+use crate::common::{self, LONG, TestResult, World, on_etcd, opened, secured, soon, until};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
-use tenure::{Error, Observation};
+use tenure::{Error, Observation, Session};
+use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
 const MB: usize = 1_000_000;
@@ -46,6 +53,91 @@ async fn a_proposal_that_is_too_large_is_an_error_at_once() -> TestResult {
             );
             term.resign().await?;
         }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_name_that_is_too_long_costs_no_other_lock() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.etcd.session(Duration::from_secs(4)).await?;
+        let guard = session.mutex("name").lock().await?;
+        let error = session.mutex("x".repeat(1_600_000)).try_lock().await.unwrap_err();
+        assert!(matches!(error, Error::InvalidName { .. }), "{error}");
+        // A session gives its lease up if etcd refuses a deletion for one TTL. It tries at least every 2 s.
+        let lost = timeout(session.ttl() + Duration::from_secs(3), guard.lost()).await;
+        assert!(lost.is_err(), "{lost:?}");
+        Ok(guard.unlock().await?)
+    })
+    .await
+}
+
+/// Makes a call that is refused, and checks that the session sends exactly so many `writes` for it. The first `lost` of
+/// them get no answer of etcd.
+async fn costs(endpoint: &str, lost: usize, writes: usize, call: impl AsyncFn(&Session) -> Error) -> TestResult {
+    let mesh = Mesh::start(endpoint).await?;
+    let session = opened(|| secured::builder(&mesh.endpoint).ttl(LONG)).await?;
+    let sent = Arc::new(AtomicUsize::new(0));
+    let counted = sent.clone();
+    mesh.follow_unless_health_check(move |path| {
+        let is_write = path == TXN || path.ends_with("/DeleteRange");
+        let earlier = counted.fetch_add(usize::from(is_write), Ordering::SeqCst);
+        (is_write && earlier < lost).then_some((ENVOY, Fate::Dropped))
+    });
+    let error = soon("a refusal", call(&session)).await;
+    assert!(error.to_string().contains("too l"), "{error}");
+    until("it has written", async || sent.load(Ordering::SeqCst) >= writes).await;
+    // A retry would come within 160 ms.
+    sleep(Duration::from_millis(400)).await;
+    assert_eq!(sent.load(Ordering::SeqCst), writes);
+    Ok(session.close().await?)
+}
+
+async fn lock(session: &Session, length: usize) -> Error {
+    session.mutex("x".repeat(length)).lock().await.unwrap_err()
+}
+
+async fn register(session: &Session, length: usize) -> Error {
+    session.register("x".repeat(length), "").await.unwrap_err()
+}
+
+#[tokio::test]
+async fn a_key_that_is_too_long_is_sent_once() -> TestResult {
+    on_etcd(async |world: &World| {
+        let member = &world.etcd.endpoints()[0];
+        costs(member, 0, 1, async |session| lock(session, 1_600_000).await).await?;
+        costs(member, 0, 1, async |session| register(session, MB).await).await
+    })
+    .await
+}
+
+/// The proxy reads these requests, and has words of its own when it does not pass them on.
+#[tokio::test]
+async fn a_key_that_is_too_long_for_grpc_proxy_is_sent_once() -> TestResult {
+    if common::skips_secured(NO_PASSWORDS) {
+        return Ok(());
+    }
+    let world = World::start().await?;
+    let dir = tempfile::tempdir()?;
+    let proxy = GrpcProxy::start(&world.etcd.endpoints(), dir.path()).await?;
+    costs(&proxy.endpoint, 0, 1, async |session| lock(session, 500_000).await).await?;
+    costs(&proxy.endpoint, 0, 1, async |session| register(session, MB).await).await
+}
+
+/// The first request may still come. So the second one is followed by a deletion with the session key, and by one
+/// without it. etcd refuses that with its own words, or from 2 MiB on with those of gRPC.
+#[tokio::test]
+async fn after_a_lost_request_a_key_that_is_too_long_is_not_deleted_for_ever() -> TestResult {
+    on_etcd(async |world: &World| {
+        let member = &world.etcd.endpoints()[0];
+        tokio::try_join!(
+            costs(member, 1, 4, async |session| lock(session, 1_600_000).await),
+            costs(member, 1, 4, async |session| lock(session, 2_200_000).await),
+            costs(member, 1, 4, async |session| register(session, 600_000).await),
+            costs(member, 1, 4, async |session| register(session, MB).await),
+        )?;
         Ok(())
     })
     .await

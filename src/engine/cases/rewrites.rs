@@ -119,3 +119,33 @@ fn a_key_that_comes_back_after_a_rewind_has_kept_its_secret() {
     play(&mut world, &[Release(0, AtOnce), Advance(1), Advance(1), Restore, Advance(0)]);
     assert_eq!(keys(&world), 1);
 }
+
+/// Lets etcd refuse the only request that is on its way, because of its size.
+fn refuse_for_size(world: &mut World) {
+    let request = world.packets[0].request.clone();
+    world.report(0, |engine| engine.too_large(&request));
+    play(world, &[Fail(0, Failure::Never)]);
+}
+
+#[test]
+fn a_key_that_is_too_large_to_delete_cannot_come_late() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Acquire(0, Wait), Fail(0, Failure::Unknown)]);
+    refuse_for_size(&mut world);
+    assert!(matches!(sent(&world)[..], [Op::Leave { voids: true, .. }]));
+    refuse_for_size(&mut world);
+    // The session key may have made that one too large.
+    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]));
+    refuse_for_size(&mut world);
+    assert!(sent(&world).is_empty());
+}
+
+/// An operator has lowered the limit.
+#[test]
+fn a_key_that_has_existed_is_deleted_again_after_a_refusal_for_size() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    play(&mut world, &[Acquire(0, Wait), Advance(0), Advance(0), Release(0, AtOnce)]);
+    refuse_for_size(&mut world);
+    world.calm_down();
+    assert_eq!(keys(&world), 0);
+}

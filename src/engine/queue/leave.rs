@@ -9,6 +9,8 @@
 //!    rewind can bring the old one back.
 //! 5. A place whose key may come back gives no receipt. That key would have the same seal, but stand behind the next
 //!    holder. Whoever has seen the secret could repeat it, and let a waiter pass that holder.
+//! 6. A request that creates a key is larger than one that only deletes it. So if that deletion is too large for etcd,
+//!    no late request can create the key.
 
 use std::mem::take;
 
@@ -114,7 +116,7 @@ impl Queue {
     pub(super) fn deletion_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         let Op::Leave { ref keys, voids } = request.op else { unreachable!("{request:?} deletes nothing") };
         self.exits.chunks.retain(|chunk| *chunk != request.id);
-        let Reply::Written { at, existed } = reply else { return self.delete_again(request, &reply) };
+        let Reply::Written { at, existed } = reply else { return self.delete_again(context, request, &reply) };
         if voids && rewrite_proves_rewind(request.session_key_revision, at) {
             return context.outputs.push(Output::EndLease(Loss::Rewound));
         }
@@ -140,8 +142,15 @@ impl Queue {
         }
     }
 
-    /// Puts the keys of a deletion that has failed back, in front of the others.
-    fn delete_again(&mut self, request: &Request, reply: &Reply) {
+    pub(in crate::engine) fn too_large(&mut self, request: &Request) {
+        let is_plain_deletion = matches!(&request.op, Op::Leave { keys, voids: false } if keys.len() == 1);
+        if is_plain_deletion && self.requests.contains_key(&request.id) {
+            self.place(request.place).may_reappear = false;
+        }
+    }
+
+    /// Puts the keys of a deletion that has failed back, in front of the others, unless they cannot exist.
+    fn delete_again(&mut self, context: &mut Context, request: &Request, reply: &Reply) {
         let Op::Leave { ref keys, voids } = request.op else { unreachable!("{request:?} deletes nothing") };
         let is_refused = matches!(reply, Reply::Failed(Failure::Full | Failure::Never));
         // Without space, the rewrite is refused anyway. Before 3.5.7, etcd then refuses every transaction, and deletes
@@ -154,9 +163,13 @@ impl Queue {
             // More than one request will delete these keys.
             self.may_come_late(request);
         }
-        let again = if voids && !is_refused { &mut self.exits.voiding } else { &mut self.exits.plain };
         for key in keys.iter().rev() {
-            again.push_front(key.clone());
+            let id = self.owners[key];
+            match *self.places[&id] {
+                Place { may_exist: false, may_reappear: false, .. } => self.forget(context, id),
+                _ if voids && !is_refused => self.exits.voiding.push_front(key.clone()),
+                _ => self.exits.plain.push_front(key.clone()),
+            }
         }
     }
 

@@ -48,7 +48,7 @@ impl Core {
         let mut kv = self.kv.clone();
         let response = match batch.encode() {
             Call::Get(key, options) => Response::Get(kv.get(key, Some(options)).await?),
-            Call::Delete(key) => Response::Delete(kv.delete(key, None).await?),
+            Call::Delete(key) => Response::Delete(kv.delete(key).await?),
             Call::Txn(txn) => Response::Txn(kv.txn(txn).await?),
         };
         let names: Vec<_> = batch.requests().iter().map(|request| &*request.name).collect();
@@ -90,6 +90,10 @@ impl Core {
                     running.engine.doubt(request);
                 }
             });
+        }
+
+        if error.is_too_large() && batch.requests().len() == 1 {
+            self.report(|running| running.engine.too_large(first));
         }
 
         let answer = error.answer();
