@@ -128,11 +128,13 @@ impl<'a> Runner<'a> {
 
     /// Runs work that only a loss can stop, and returns its output. A panic goes on after the holds are released.
     pub(crate) async fn complete<F: Future>(&self, work: Pin<Box<F>>) -> Result<F::Output> {
+        // No arm awaits, since the output need not be `Send`.
         let panic = match self.run(work).await {
             WorkEnd::Finished(output) | WorkEnd::Heeded(output) => return Ok(output),
-            WorkEnd::Dropped => return Err(Lost::of(self.guards).await.into()),
-            WorkEnd::Panicked(panic) => panic,
+            WorkEnd::Dropped => None,
+            WorkEnd::Panicked(panic) => Some(panic),
         };
+        let Some(panic) = panic else { return Err(Lost::of(self.guards).await.into()) };
         // The panic may end the runtime, and with it a release in the background.
         let _ = self.release().await;
         resume_unwind(panic.0)

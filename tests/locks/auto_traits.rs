@@ -272,6 +272,11 @@ fn work_under_every_kind_of_lock_can_be_spawned(session: fn() -> Session) {
     });
     let here = session();
     future(async move { here.once("a").try_run("slot", || here.close()).await });
+    // The error need not be `Send`.
+    let here = session();
+    future(
+        async move { here.once("a").try_run("slot", || async { Err::<(), _>(std::rc::Rc::new(())) }).await.is_ok() },
+    );
 }
 
 async fn text_of(session: &Session) -> String {
