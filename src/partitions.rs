@@ -9,7 +9,6 @@
 mod assignment;
 mod partition;
 mod share;
-mod turns;
 mod view;
 
 use std::collections::HashMap;
@@ -27,12 +26,12 @@ use tokio_util::sync::CancellationToken;
 pub use self::partition::Partition;
 use self::partition::{Ended, Replica};
 use self::share::Share;
-use self::turns::Turns;
 pub use self::view::Assignment;
 use self::view::{View, Views};
 use crate::backoff::{self, Delays};
 use crate::error::{Error, Result};
 use crate::group::Group;
+use crate::guard::turns::Turns;
 use crate::session::Session;
 use crate::telemetry::log_failure;
 use etcd_client::GetOptions;
@@ -111,7 +110,7 @@ impl Partitions {
     }
 
     /// Sets how long the work of a partition may continue after [`ending`](Partition::ending) has fired. The default is
-    /// 0.
+    /// 0: `run` polls the work once more, and drops it.
     ///
     /// Once the deadline of the lease has passed, the work is dropped at the next `await` that has to wait, even within
     /// the grace period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).

@@ -3,7 +3,8 @@
 //!
 //! 1. Work begins only while renewals are acknowledged.
 //! 2. If the hold is lost, the work is dropped at once, and is never polled again.
-//! 3. If the work has to stop for another reason, its `ending` fires, and it is dropped after the grace period.
+//! 3. If the work has to stop for another reason, its `ending` fires, and it is dropped after the grace period. However
+//!    short that is, the work is polled in it.
 //! 4. Work that gets no `ending` cannot be told anything. It goes on in jeopardy, and whatever it returns counts.
 //! 5. What can end the work is polled before the work, and outside tokio's budget. Busy work uses up that budget.
 //! 6. A panic ends only the work.
@@ -20,9 +21,11 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, join_all, select};
 use tokio::task::coop::unconstrained;
+use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::turns::Turns;
 use super::{Guard, Lost, any};
 use crate::error::{Error, Loss, Result};
 use crate::workers::share_woken_task;
@@ -56,6 +59,7 @@ pub(crate) struct Runner<'a> {
     guards: &'a [Guard],
     stop: Stop<'a>,
     grace: Duration,
+    turns: Option<&'a Turns>,
     on_trouble: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
@@ -74,7 +78,7 @@ impl<'a> Runner<'a> {
     }
 
     pub(crate) fn under_all(guards: &'a [Guard]) -> Self {
-        Self { guards, stop: Stop::Never, grace: Duration::ZERO, on_trouble: None }
+        Self { guards, stop: Stop::Never, grace: Duration::ZERO, turns: None, on_trouble: None }
     }
 
     /// Sets the token that tells the work to end, and begins the grace period. The runner cancels it in jeopardy and at
@@ -99,6 +103,12 @@ impl<'a> Runner<'a> {
 
     pub(crate) fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
+        self
+    }
+
+    /// Sets the turns that the work takes. Its grace period lasts until it has had one.
+    pub(crate) fn turns(mut self, turns: &'a Turns) -> Self {
+        self.turns = Some(turns);
         self
     }
 
@@ -195,7 +205,14 @@ impl<'a> Runner<'a> {
     /// Completes when the time of running work is up.
     async fn grace_period(&self) {
         self.stopped().await;
-        sleep(self.grace).await;
+        let over = sleep(self.grace);
+        // The work is polled meanwhile. A timer cannot ensure that: on a paused clock, one of zero is over at once, and
+        // any other never ends beside busy work.
+        yield_now().await;
+        if let Some(turns) = self.turns {
+            turns.round().await;
+        }
+        over.await;
     }
 }
 

@@ -11,12 +11,12 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::turns::Turns;
 use crate::engine::rule::Rule;
 use crate::engine::value::Value;
 use crate::error::Result;
 use crate::guard::Guard;
 use crate::guard::runner::{Runner, WorkEnd};
+use crate::guard::turns::Turns;
 use crate::lock::queue_handle::QueueHandle;
 use crate::session::Session;
 use crate::sync::lock;
@@ -111,7 +111,7 @@ impl Replica {
             let work = lock(work)(partition.clone());
             self.turns.take(work).await;
         };
-        let runner = Runner::under(&partition).ending(&partition.ending).grace(self.grace);
+        let runner = Runner::under(&partition).ending(&partition.ending).grace(self.grace).turns(&self.turns);
         let by_itself = match runner.run(Box::pin(work)).await {
             WorkEnd::Finished(()) => true,
             WorkEnd::Heeded(()) | WorkEnd::Dropped => false,

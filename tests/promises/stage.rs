@@ -262,6 +262,8 @@ pub(crate) enum Order {
     BlockLater,
     Return,
     ReturnAtEnding,
+    /// It waits for its `ending` or the shutdown, notes that, and is then busy without moving the clock.
+    NoteTheEnd,
     Panic,
 }
 
@@ -272,6 +274,8 @@ pub(crate) struct Run {
     pub(crate) ending: CancellationToken,
     /// The work has got its order.
     pub(crate) obeys: CancellationToken,
+    /// See [`Order::NoteTheEnd`].
+    pub(crate) has_noted: CancellationToken,
     /// The work has returned, or was dropped.
     pub(crate) over: CancellationToken,
 }
@@ -304,7 +308,12 @@ impl Caller {
     }
 
     pub(crate) async fn serve(&self, ending: CancellationToken) {
-        let run = Run { ending, obeys: CancellationToken::new(), over: CancellationToken::new() };
+        let run = Run {
+            ending,
+            obeys: CancellationToken::new(),
+            has_noted: CancellationToken::new(),
+            over: CancellationToken::new(),
+        };
         let _over = run.over.clone().drop_guard();
         self.runs.send_modify(|runs| runs.push(run.clone()));
         let order = *self.order.subscribe().wait_for(|order| *order != Order::Wait).await.unwrap();
@@ -319,6 +328,14 @@ impl Caller {
             }
             Order::Return => {}
             Order::ReturnAtEnding => run.ending.cancelled().await,
+            Order::NoteTheEnd => {
+                tokio::select! {
+                    () = run.ending.cancelled() => {}
+                    () = self.shutdown.cancelled() => {}
+                }
+                run.has_noted.cancel();
+                busy(|| {}).await;
+            }
             Order::Panic => {
                 // The next run waits.
                 self.order.send_replace(Order::Wait);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join;
 use tenure::{Error, Health, Loss};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::calls::{Call, Kind};
 use crate::common::{soon, until};
@@ -181,6 +181,65 @@ fn in_jeopardy_work_ends_after_the_grace_period() {
 #[test]
 fn if_the_hold_has_to_move_work_ends_after_the_grace_period() {
     everywhere(without_moves, SHARED, async |stage| has_to_move(stage, Order::Wait).await);
+}
+
+/// Returns each run of the work, once it waits for the end.
+async fn waiting_for_the_end(stage: &Stage) -> Vec<Run> {
+    let mut runs = Vec::new();
+    for index in 0..if stage.call.kind == Kind::Partitions { stage.caller.count() } else { 1 } {
+        let run = stage.run(index as usize).await;
+        run.obeys.cancelled().await;
+        runs.push(run);
+    }
+    runs
+}
+
+/// Returns how many of these runs have noted their end before they were dropped.
+async fn noted(runs: &[Run]) -> usize {
+    for run in runs {
+        soon("the work is dropped", run.over.cancelled()).await;
+    }
+    runs.iter().filter(|run| run.has_noted.is_cancelled()).count()
+}
+
+/// On a paused clock, no time passes in between. Each partition uses up the budget that the next one needs.
+#[test]
+fn without_a_grace_period_work_is_polled_once_more() {
+    everywhere(without_shutdown, Options { count: 5, ..USUAL }, async |stage| {
+        let running = stage.start_work(Order::NoteTheEnd).await;
+        let runs = waiting_for_the_end(&stage).await;
+        stage.caller.shutdown.cancel();
+        assert_eq!(noted(&runs).await, runs.len());
+        stage.within(SECOND, "it returns", running).await.unwrap().unwrap();
+    });
+    in_memory(without_ending, async |call| {
+        let stage = Stage::new(call, USUAL).await;
+        let _running = stage.start_work(Order::NoteTheEnd).await;
+        let runs = waiting_for_the_end(&stage).await;
+        stage.fake().freeze();
+        assert_eq!(noted(&runs).await, 1, "in jeopardy");
+    });
+}
+
+#[test]
+fn after_a_loss_work_is_not_polled_again() {
+    everywhere(without_ending, USUAL, async |stage| {
+        let _running = stage.start_work(Order::NoteTheEnd).await;
+        let runs = waiting_for_the_end(&stage).await;
+        for key in stage.keys().await {
+            stage.client.clone().delete(key, None).await.unwrap();
+        }
+        assert_eq!(noted(&runs).await, 0);
+    });
+    in_memory(without_shutdown, async |call| {
+        let stage = Stage::new(call, USUAL).await;
+        let _running = stage.start_work(Order::NoteTheEnd).await;
+        let runs = waiting_for_the_end(&stage).await;
+        // As in a process that was frozen: the deadline has passed when the call sees the shutdown.
+        advance(TTL).now_or_never();
+        stage.caller.shutdown.cancel();
+        assert_eq!(noted(&runs).await, 0);
+    });
 }
 
 #[test]

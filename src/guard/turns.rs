@@ -12,11 +12,11 @@ use tokio::task::yield_now;
 
 /// The queue of the work that wants to be polled. tokio's mutex is fair.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<()>);
+pub(crate) struct Turns(Mutex<()>);
 
 impl Turns {
     /// Runs `work`. Each poll comes after those that were due before, and finds some budget.
-    pub(super) async fn take<F: Future>(&self, work: F) -> F::Output {
+    pub(crate) async fn take<F: Future>(&self, work: F) -> F::Output {
         let mut work = pin!(work);
         loop {
             let turn = unconstrained(self.0.lock()).await;
@@ -30,5 +30,10 @@ impl Turns {
             // Until the work is woken.
             pending!();
         }
+    }
+
+    /// Completes when all work that waits for its turn now has been polled.
+    pub(super) async fn round(&self) {
+        drop(self.0.lock().await);
     }
 }
