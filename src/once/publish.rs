@@ -2,7 +2,8 @@
 //!
 //! 1. A change is a compare-and-swap, so replicas that do not hold the job's lock can make one, too.
 //! 2. The job never depends on a change: it waits a second at most, and goes on after any error.
-//! 3. A task makes the change. So a caller that is dropped leaves no lease without a key.
+//! 3. A task makes the change. So a caller that is dropped leaves no lease without a key. Closing the session waits
+//!    a second at most for that task.
 //! 4. A new try is the occasion to sweep the job's records, within that second if possible: a short job ends its
 //!    process.
 
@@ -51,7 +52,7 @@ impl JobRecords {
             unused: Vec::new(),
             is_sweep_due: false,
         };
-        self.core.spawn(async move {
+        self.core.spawn(self.core.status_changes.track_future(async move {
             let swapped = timeout(swap.records.core.call_limit, swap.run(&change)).await.unwrap_or(Err(Error::Unknown));
             swap.log(&swapped);
             swap.revoke_unused().await;
@@ -59,7 +60,7 @@ impl JobRecords {
                 swap.sweep().await;
             }
             let _ = sender.send(swapped);
-        });
+        }));
         receiver.map(|swapped| swapped.unwrap_or(Err(Error::Closed)))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::core::{Core, Phase};
 use super::lease::{Lease, times};
@@ -14,9 +14,13 @@ use crate::telemetry::hex;
 /// If the work of a `run` takes longer than this to be dropped, a warning is logged.
 const SLOW_DROP_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// First drops the work of every `run`. Then revokes the lease, which deletes all keys. Returns at the latest when
-/// the lease has expired by itself.
+/// For so long after its start, closing waits for the status of a job.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// First drops the work of every `run`. Then revokes the lease, which deletes all keys, and waits for that at most
+/// until the lease has expired by itself. No lock waits for a status.
 pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
+    let begun = Instant::now();
     core.phase.send_replace(Phase::Closing { last: lease.id });
     core.recovery.end();
     let remaining = || times::deadline(lease.sent(), lease.ttl).since(Moment::now());
@@ -50,4 +54,6 @@ pub(super) async fn close(core: &Core, requests: &Requests, lease: &Lease) {
     } else {
         lease.discard_file().await;
     }
+    core.status_changes.close();
+    let _ = timeout_at(begun + STATUS_TIMEOUT, core.status_changes.wait()).await;
 }

@@ -6,11 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use crate::common::{TestResult, World, equals, on_etcd, soon};
 use crate::once::logged;
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{Client, GetOptions, PutOptions};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, JobStatus, Once, Session, Viewer};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -110,6 +111,43 @@ async fn the_status_tells_who_has_tried_what_and_how_that_ended() -> TestResult 
         revoke_all(world).await
     })
     .await
+}
+
+/// Otherwise it would show as interrupted.
+#[tokio::test(start_paused = true)]
+async fn a_failure_is_in_the_status_if_the_program_ends_after_closing() -> TestResult {
+    for drops_fail in [false, true] {
+        let etcd = etcd_at("03:00");
+        let session = etcd.session(DAY).await?;
+        if drops_fail {
+            let slot = session.once("report").claim("slot").await?.ok_or("no slot")?;
+            assert!(slot.fail("no paper").now_or_never().is_none());
+        } else {
+            session.once("report").try_run("slot", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
+        }
+        session.close().await?;
+        etcd.disconnect(&session);
+        let status = status(etcd.client().await?).await?;
+        assert!(status.last_try().is_some_and(|last| last.error().is_some()), "{status:?}");
+    }
+    Ok(())
+}
+
+/// The revocation takes one round trip, and the status two.
+#[tokio::test(start_paused = true)]
+async fn closing_frees_the_locks_at_once_and_waits_a_second_at_most_for_a_status() -> TestResult {
+    let etcd = etcd_at("03:00");
+    let session = etcd.session(DAY).await?;
+    let _guard = session.mutex("other").lock().await?;
+    session.once("report").try_run("slot", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
+    etcd.latency(SECOND * 2 / 5);
+    let begun = Instant::now();
+    let log = logged(session.close()).await?;
+    assert_eq!(begun.elapsed(), SECOND);
+    assert!(!log.contains("WARN"), "{log}");
+    etcd.disconnect(&session);
+    assert!(Viewer::new(etcd.client().await?).holders("other").await?.is_empty());
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]
