@@ -11,7 +11,7 @@ use tonic::Code;
 
 use super::endpoints::Endpoints;
 use super::first_options;
-use super::patience::Patience;
+use super::patience::{Patience, StepLimit};
 use super::requests::{Connected, SLOW_LOGIN_THRESHOLD};
 use crate::backoff;
 use crate::error::{Error, Result, Verdict, verdict};
@@ -162,13 +162,21 @@ pub(crate) async fn log_in(
     let mut clients = FuturesUnordered::new();
     let answer = patience.limit.unwrap_or(CALL_TIMEOUT);
     let opening = Opening::begin(&names, patience.limit);
+    let step = StepLimit { begun, length: answer };
+    // Why the try before this one has failed.
+    let mut earlier = None;
     loop {
+        // However short the limit is, the first login gets its second.
+        let is_first = clients.is_empty() && earlier.is_none();
+        let wait = if is_first { SLOW_LOGIN_THRESHOLD } else { SLOW_LOGIN_THRESHOLD.min(step.left_with_overtime()) };
         clients.push(transport.client(options.clone()));
-        let Ok(Some(connected)) = timeout(SLOW_LOGIN_THRESHOLD, clients.next()).await else {
-            if begun.elapsed() < answer {
+        let Ok(Some(connected)) = timeout(wait, clients.next()).await else {
+            if !step.left().is_zero() {
+                earlier = None;
                 continue;
             }
-            return Err(no_answer(answer).at(&names));
+            // The last try may have too little time to learn the reason again.
+            return Err(earlier.unwrap_or_else(|| no_answer(answer).at(&names)));
         };
         let error = match connected {
             Ok(client) => {
@@ -179,14 +187,13 @@ pub(crate) async fn log_in(
             Err(error) => return Err(invalid(option, &names, &error)),
         };
         let limit = patience.limit.unwrap_or(if clients.is_empty() { CONNECT_TIMEOUT } else { CALL_TIMEOUT });
-        let delay = delays.next();
+        let pause = StepLimit { begun, length: limit }.pause(delays.next());
         let verdict = verdict(&error);
         let error = Error::from(error).at(&names);
-        if verdict == Verdict::Never || begun.elapsed() + delay >= limit {
-            return Err(error);
-        }
+        let Some(pause) = pause.filter(|_| verdict != Verdict::Never) else { return Err(error) };
         opening.failed(&error);
-        sleep(delay).await;
+        earlier = Some(error);
+        sleep(pause).await;
     }
 }
 

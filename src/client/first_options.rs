@@ -2,12 +2,13 @@
 //! threads or descriptors may soon have them again.
 
 use std::io;
+use std::time::Duration;
 
 use etcd_client::ConnectOptions;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::patience::Patience;
+use super::patience::{Patience, StepLimit};
 use crate::backoff;
 use crate::error::{Error, Result, system_words};
 use crate::transport::warnings::Opening;
@@ -25,21 +26,22 @@ pub(super) async fn read(
     let unread = |why: &str| {
         Error::from_message(Code::Unavailable, &format!("cannot read the connect options: {why}")).at(names)
     };
-    let begun = patience.next_step();
+    let step = StepLimit { begun: patience.next_step(), length: patience.limit.unwrap_or_default() };
     let mut delays = backoff::delays();
     let opening = Opening::begin(names, patience.limit);
     opening.failed(&unread(STALLED));
+    let mut read = transport.options().await;
     loop {
-        let error = match transport.options().await {
+        let error = match read {
             Ok(options) => return Ok(options),
             Err(error) => unread(&shortage(&error).ok_or_else(|| invalid(option, names, &error))?),
         };
-        let delay = delays.next();
-        if begun.elapsed() + delay >= patience.limit.unwrap_or_default() {
-            return Err(error);
-        }
+        let Some(pause) = step.pause(delays.next()) else { return Err(error) };
         opening.failed(&error);
-        sleep(delay).await;
+        sleep(pause).await;
+        // A read that begins before the limit has a time limit of its own.
+        let limit = if step.left().is_zero() { step.left_with_overtime() } else { Duration::MAX };
+        read = timeout(limit, transport.options()).await.map_err(|_| error)?;
     }
 }
 

@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::transport::CALL_TIMEOUT;
+use crate::transport::{CALL_TIMEOUT, RETRY_INTERVAL};
+
+/// The last try of a step begins at the limit, and has this much time.
+pub(crate) const OVERTIME: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
@@ -27,5 +30,34 @@ impl Patience {
     pub(crate) fn next_step(self) -> Instant {
         let most_spent = self.limit.unwrap_or_default().saturating_sub(CALL_TIMEOUT);
         Instant::now() - self.since.elapsed().min(most_spent)
+    }
+}
+
+/// For how long a step is tried.
+#[derive(Clone, Copy)]
+pub(crate) struct StepLimit {
+    pub(crate) begun: Instant,
+    pub(crate) length: Duration,
+}
+
+impl StepLimit {
+    pub(crate) fn left(self) -> Duration {
+        self.length.saturating_sub(self.begun.elapsed())
+    }
+
+    pub(crate) fn left_with_overtime(self) -> Duration {
+        self.length.saturating_add(OVERTIME).saturating_sub(self.begun.elapsed())
+    }
+
+    /// Returns the pause before the next try, or `None` if the limit has passed. It is `delay`, or lasts until the limit.
+    ///
+    /// For up to a [`RETRY_INTERVAL`] after a failed search, the transport only repeats its error. So no try comes that
+    /// shortly before the last one.
+    pub(crate) fn pause(self, delay: Duration) -> Option<Duration> {
+        match self.left() {
+            Duration::ZERO => None,
+            left if delay + RETRY_INTERVAL < left => Some(delay),
+            left => Some(left.max(RETRY_INTERVAL)),
+        }
     }
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
 use tenure::etcd_client::{Client, ConnectOptions};
+use tenure::testing::FakeEtcd;
 use tenure::{Error, Session, SessionBuilder};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 /// Callers that write beside their holds need the client, the lease and the values of those who wait.
 #[tokio::test]
@@ -119,6 +120,26 @@ async fn a_patient_opening_waits_until_etcd_is_up() -> TestResult {
     .await
 }
 
+#[tokio::test(start_paused = true)]
+async fn opening_tries_until_its_limit_and_then_once() -> TestResult {
+    const LIMIT: Duration = Duration::from_secs(3);
+    for returns in [true, false].repeat(10) {
+        let etcd = FakeEtcd::new();
+        etcd.latency(Duration::from_millis(60));
+        etcd.kill();
+        let begun = Instant::now();
+        let opening = tokio::spawn(Session::builder(etcd.client().await?).patience(LIMIT).open());
+        sleep(LIMIT - Duration::from_millis(1)).await;
+        if returns {
+            etcd.restart();
+        }
+        let opened = opening.await?;
+        assert_eq!(opened.is_ok(), returns, "{opened:?}");
+        assert!((LIMIT..=LIMIT + Duration::from_millis(400)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    }
+    Ok(())
+}
+
 /// etcd closes a connection that is pinged while no request is under way.
 #[tokio::test]
 async fn an_idle_connection_is_kept() -> TestResult {
@@ -131,7 +152,7 @@ async fn an_idle_connection_is_kept() -> TestResult {
         client.kv_client().get("key", None).await?;
         until("etcd closes the other connection", async || {
             let _ = other.kv_client().get("key", None).await;
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            sleep(Duration::from_millis(500)).await;
             pinged.connections() > 1
         })
         .await;

@@ -56,7 +56,7 @@ pub(crate) struct SessionOptions<'a> {
     pub(crate) direct: Option<String>,
 }
 
-/// Opens a session. If etcd is away, this waits for `limit` or `--dial-timeout`, whichever is longer.
+/// Opens a session. If etcd is away, this waits for `limit`, or without one for `--dial-timeout`.
 pub(crate) async fn session(
     common: &Common,
     SessionOptions { ttl, identity, direct }: SessionOptions<'_>,
@@ -76,8 +76,8 @@ pub(crate) async fn session(
         builder = builder.lease_dir(dir);
     }
     // Otherwise a session gives up after 2 s if nobody listens, and after 5 s if nobody answers.
-    let patience = common.dial_timeout.max(limit.unwrap_or_default());
-    if patience > Duration::from_secs(2) {
+    let dial_timeout = Some(common.dial_timeout).filter(|timeout| *timeout > Duration::from_secs(2));
+    if let Some(patience) = limit.or(dial_timeout) {
         builder = builder.patience(patience);
     }
     builder.namespace(&common.namespace).open().await.map_err(|error| failure(common, error))

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::Renewer;
 use crate::backoff;
 use crate::client::connect::no_answer;
-use crate::client::patience::Patience;
+use crate::client::patience::{OVERTIME, Patience, StepLimit};
 use crate::error::{Error, Loss, Result, Verdict, verdict};
 use crate::session::lease::Lease;
 use crate::transport::warnings::Opening;
@@ -18,6 +18,9 @@ use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT};
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
 const MOST_OPENING_SESSIONS: usize = 32;
+
+/// The time for a try whose permit has come after the limit. It is short, since thousands may follow each other.
+const LATE_TRY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A paused clock has its own permits: it would run ahead while its test waits for those that another test holds.
 fn permits() -> Arc<Semaphore> {
@@ -45,7 +48,9 @@ impl Renewer {
             let started = *begun.get_or_insert_with(|| if patience.is_some() { asked } else { Instant::now() });
             let connect = patience.unwrap_or(CONNECT_TIMEOUT);
             let answer = patience.unwrap_or(CALL_TIMEOUT);
-            let remaining = answer.saturating_sub(started.elapsed()).max(Duration::from_millis(100));
+            let step = StepLimit { begun: started, length: answer };
+            let least = step.left_with_overtime().clamp(LATE_TRY_TIMEOUT, OVERTIME);
+            let remaining = step.left().max(least);
             let error = match self.try_first_grant(remaining.min(self.core.call_limit)).await {
                 Ok(lease) => return Ok(lease),
                 Err(error) => error,
@@ -62,13 +67,11 @@ impl Renewer {
                 },
             };
             drop(permit);
-            let delay = delays.next();
-            if started.elapsed() + delay >= limit {
-                return Err(error);
-            }
+            let step = StepLimit { length: limit, ..step };
+            let Some(pause) = step.pause(delays.next()) else { return Err(error) };
             opening.failed(&error);
             earlier = Some(error);
-            sleep(delay).await;
+            sleep(pause).await;
         }
     }
 

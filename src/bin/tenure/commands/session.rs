@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use tenure::{Error, Session};
 use tokio::time::timeout;
 
-use super::limit::TimeLimit;
+use super::limit::{EXPLANATION_TIMEOUT, LEAST_ANSWER_TIMEOUT, TimeLimit};
 use crate::args::Common;
 use crate::connect::{self, SessionOptions};
 use crate::failure::{Exit, Failure, LOST};
@@ -25,7 +25,9 @@ pub(super) async fn in_session(
     work: impl AsyncFnOnce(&Session, &mut Signals) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(heard)?;
-    let opening = timeout(limit.for_answer(), connect::session(common, options, limit.length));
+    let opening = connect::session(common, options, limit.length.map(|length| length.max(LEAST_ANSWER_TIMEOUT)));
+    // The session's last try comes at the limit, and knows why etcd cannot be reached.
+    let opening = timeout(limit.for_answer().saturating_add(EXPLANATION_TIMEOUT), opening);
     let session = tokio::select! {
         opened = opening => opened.unwrap_or_else(|_| Err(no_answer(common)))?,
         signal = signals.ending() => return Ok(Exit::by(signal)),
