@@ -49,7 +49,7 @@ impl StepLimit {
         self.length.saturating_add(OVERTIME).saturating_sub(self.begun.elapsed())
     }
 
-    /// Returns the pause before the next try, or `None` if the limit has passed. It is `delay`, or lasts until the limit.
+    /// Returns the pause before the next try, or `None` after the limit. It is `delay`, or lasts until the limit.
     ///
     /// For up to a [`RETRY_INTERVAL`] after a failed search, the transport only repeats its error. So no try comes that
     /// shortly before the last one.
