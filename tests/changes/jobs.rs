@@ -131,6 +131,24 @@ async fn a_moved_schedule_repeats_nothing_if_it_starts_when_the_next_slot_is_due
     Ok(())
 }
 
+/// Returns for how many days the record of the invoice stays.
+async fn days_kept(world: &World) -> TestResult<i64> {
+    let record = world.client().get("~session/once/invoice/today", None).await?;
+    Ok(world.client().lease_time_to_live(record.kvs()[0].lease(), None).await?.ttl() / (24 * 60 * 60))
+}
+
+#[tokio::test]
+async fn a_longer_keep_counts_only_when_the_slot_is_recorded_again() -> TestResult {
+    let world = &World::start().await?;
+    assert_eq!(INVOICE.run(world).await?, ["today"]);
+    Running::start(INVOICE.command(world, &["--keep=100y", "today", "--", "false"]))?.ends_with(0).await?;
+    assert!(days_kept(world).await? <= 7);
+    INVOICE.record(world).await?;
+    assert!(days_kept(world).await? > 99 * 365);
+    assert!(INVOICE.run(world).await?.is_empty());
+    Ok(())
+}
+
 /// A job is overdue a minute after the time that its status has for the next slot.
 #[tokio::test]
 async fn after_a_longer_period_one_restart_corrects_the_status_and_repeats_nothing() -> TestResult {
