@@ -110,7 +110,7 @@ impl Partitions {
     }
 
     /// Sets how long the work of a partition may continue after [`ending`](Partition::ending) has fired. The default is
-    /// 0: `run` polls the work once more, and drops it.
+    /// 0: `run` polls the work once more, unless busy partitions keep it from its turn, and drops it.
     ///
     /// Once the deadline of the lease has passed, the work is dropped at the next `await` that has to wait, even within
     /// the grace period. Threads and tasks that it has spawned [go on](crate::guide::mistakes#dropped-work-goes-on).

@@ -4,7 +4,7 @@
 //! 1. Work begins only while renewals are acknowledged.
 //! 2. If the hold is lost, the work is dropped at once, and is never polled again.
 //! 3. If the work has to stop for another reason, its `ending` fires, and it is dropped after the grace period. However
-//!    short that is, the work is polled in it.
+//!    short that is, the work is polled in it, unless it waits for its turn behind work that takes time.
 //! 4. Work that gets no `ending` cannot be told anything. It goes on in jeopardy, and whatever it returns counts.
 //! 5. What can end the work is polled before the work, and outside tokio's budget. Busy work uses up that budget.
 //! 6. A panic ends only the work.
@@ -29,6 +29,10 @@ use super::turns::Turns;
 use super::{Guard, Lost, any};
 use crate::error::{Error, Loss, Result};
 use crate::workers::share_woken_task;
+
+/// For so long after `ending`, work may wait for its turn even without a grace period. On a paused clock that covers
+/// any number of turns. On a real one, many busy partitions must not delay each other's end.
+const LAST_TURN_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// How work has ended.
 pub(crate) enum WorkEnd<T> {
@@ -106,7 +110,7 @@ impl<'a> Runner<'a> {
         self
     }
 
-    /// Sets the turns that the work takes. Its grace period lasts until it has had one.
+    /// Sets the turns that the work takes. A grace period of zero waits a moment for its turn.
     pub(crate) fn turns(mut self, turns: &'a Turns) -> Self {
         self.turns = Some(turns);
         self
@@ -210,7 +214,7 @@ impl<'a> Runner<'a> {
         // any other never ends beside busy work.
         yield_now().await;
         if let Some(turns) = self.turns {
-            turns.round().await;
+            let _ = timeout(LAST_TURN_TIMEOUT, turns.round()).await;
         }
         over.await;
     }

@@ -183,8 +183,8 @@ fn if_the_hold_has_to_move_work_ends_after_the_grace_period() {
     everywhere(without_moves, SHARED, async |stage| has_to_move(stage, Order::Wait).await);
 }
 
-/// Returns each run of the work, once it waits for the end.
-async fn waiting_for_the_end(stage: &Stage) -> Vec<Run> {
+/// Returns each run of the work, once it has got its order.
+async fn obeying(stage: &Stage) -> Vec<Run> {
     let mut runs = Vec::new();
     for index in 0..if stage.call.kind == Kind::Partitions { stage.caller.count() } else { 1 } {
         let run = stage.run(index as usize).await;
@@ -202,22 +202,43 @@ async fn noted(runs: &[Run]) -> usize {
     runs.iter().filter(|run| run.has_noted.is_cancelled()).count()
 }
 
-/// On a paused clock, no time passes in between. Each partition uses up the budget that the next one needs.
+async fn notes_the_shutdown(stage: Stage) {
+    let running = stage.start_work(Order::NoteTheEnd).await;
+    let runs = obeying(&stage).await;
+    stage.caller.shutdown.cancel();
+    assert_eq!(noted(&runs).await, runs.len());
+    stage.within(SECOND, "it returns", running).await.unwrap().unwrap();
+}
+
+/// On a paused clock, no time passes in between.
 #[test]
 fn without_a_grace_period_work_is_polled_once_more() {
-    everywhere(without_shutdown, Options { count: 5, ..USUAL }, async |stage| {
-        let running = stage.start_work(Order::NoteTheEnd).await;
-        let runs = waiting_for_the_end(&stage).await;
-        stage.caller.shutdown.cancel();
-        assert_eq!(noted(&runs).await, runs.len());
-        stage.within(SECOND, "it returns", running).await.unwrap().unwrap();
+    everywhere(without_shutdown, USUAL, notes_the_shutdown);
+    // Each partition uses up the budget that the next one needs.
+    in_memory(without_shutdown, async |call| {
+        notes_the_shutdown(Stage::new(call, Options { count: 5, ..USUAL }).await).await;
     });
     in_memory(without_ending, async |call| {
         let stage = Stage::new(call, USUAL).await;
         let _running = stage.start_work(Order::NoteTheEnd).await;
-        let runs = waiting_for_the_end(&stage).await;
+        let runs = obeying(&stage).await;
         stage.fake().freeze();
         assert_eq!(noted(&runs).await, 1, "in jeopardy");
+    });
+}
+
+/// Each turn takes a round trip, so one for each would take a second.
+#[test]
+fn busy_partitions_do_not_add_up_their_last_turns() {
+    let exception = |call: &Call| (call.kind != Kind::Partitions).then_some("its work takes no turns");
+    in_memory(exception, async |call| {
+        let stage = Stage::new(call, Options { count: 50, ..USUAL }).await;
+        let _running = stage.start();
+        stage.run(49).await;
+        stage.order(Order::BeBusy);
+        let runs = obeying(&stage).await;
+        stage.caller.shutdown.cancel();
+        stage.within(SECOND / 2, "all work is dropped", noted(&runs)).await;
     });
 }
 
@@ -225,7 +246,7 @@ fn without_a_grace_period_work_is_polled_once_more() {
 fn after_a_loss_work_is_not_polled_again() {
     everywhere(without_ending, USUAL, async |stage| {
         let _running = stage.start_work(Order::NoteTheEnd).await;
-        let runs = waiting_for_the_end(&stage).await;
+        let runs = obeying(&stage).await;
         for key in stage.keys().await {
             stage.client.clone().delete(key, None).await.unwrap();
         }
@@ -234,7 +255,7 @@ fn after_a_loss_work_is_not_polled_again() {
     in_memory(without_shutdown, async |call| {
         let stage = Stage::new(call, USUAL).await;
         let _running = stage.start_work(Order::NoteTheEnd).await;
-        let runs = waiting_for_the_end(&stage).await;
+        let runs = obeying(&stage).await;
         // As in a process that was frozen: the deadline has passed when the call sees the shutdown.
         advance(TTL).now_or_never();
         stage.caller.shutdown.cancel();
