@@ -9,11 +9,14 @@ use crate::common::mesh::{ENVOY, Fate, Mesh, TXN};
 use crate::common::tools::{self, TENURE};
 use crate::common::{self, LONG, TestResult, World, on_etcd, opened, secured, soon, until};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
-use tenure::{Error, Observation, Session};
+use tenure::{Error, Observation, Role, Session};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
 const MB: usize = 1_000_000;
+
+/// A retry would come within 160 ms.
+const QUIET: Duration = Duration::from_millis(400);
 
 /// The text of a refusal, which names both sizes.
 fn refusal(error: &Error, size: usize) -> String {
@@ -89,8 +92,7 @@ async fn costs(endpoint: &str, lost: usize, writes: usize, call: impl AsyncFn(&S
     let error = soon("a refusal", call(&session)).await;
     assert!(error.to_string().contains("too l"), "{error}");
     until("it has written", async || sent.load(Ordering::SeqCst) >= writes).await;
-    // A retry would come within 160 ms.
-    sleep(Duration::from_millis(400)).await;
+    sleep(QUIET).await;
     assert_eq!(sent.load(Ordering::SeqCst), writes);
     Ok(session.close().await?)
 }
@@ -111,6 +113,21 @@ async fn a_key_that_is_too_long_is_sent_once() -> TestResult {
         costs(member, 0, 1, async |session| register(session, MB).await).await
     })
     .await
+}
+
+/// It has no caller to whom it could return the refusal.
+#[tokio::test]
+async fn a_role_asks_once_for_a_name_that_is_too_long() -> TestResult {
+    let world = World::start().await?;
+    let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let session = opened(|| secured::builder(&mesh.endpoint).ttl(LONG)).await?;
+    let role = session.election("x".repeat(1_600_000)).role();
+    let reads = || mesh.ranges().iter().filter(|range| range.start.len() > MB).count();
+    until("it has asked", async || reads() > 0).await;
+    sleep(QUIET).await;
+    assert_eq!(reads(), 1);
+    assert!(role.has_changed().is_ok() && *role.borrow() == Role::Unknown);
+    Ok(session.close().await?)
 }
 
 /// The proxy reads these requests, and has words of its own when it does not pass them on.
