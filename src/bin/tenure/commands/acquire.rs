@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::ahead::ahead;
 use super::check::Check;
-use super::limit::{EXPLANATION_TIMEOUT, LEAST_ANSWER_TIMEOUT, TimeLimit};
+use super::limit::{LEAST_ANSWER_TIMEOUT, TimeLimit};
 use super::session::{in_session, no_answer};
 use super::slot::warn_if_unexpanded;
 use super::{claim, schedule};
@@ -27,6 +27,9 @@ use crate::process::signals::{FORWARDED, Signals};
 /// If the wait takes longer, a message says who holds the lock: soon at a terminal, later in a log.
 const TERMINAL_WAIT_THRESHOLD: Duration = Duration::from_secs(1);
 const LONG_WAIT_THRESHOLD: Duration = Duration::from_secs(5);
+
+/// How long this may take to find words when the limit has passed.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long etcd remembers the last success of a job. A tenth of it, for the first success, is more than a month.
 const LAST_SUCCESS_RETENTION: Duration = Duration::from_secs(400 * 24 * 60 * 60);

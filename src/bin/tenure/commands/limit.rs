@@ -7,9 +7,6 @@ use tokio::time::Instant;
 /// The time that etcd has to answer, even if the user has set a shorter limit.
 pub(super) const LEAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the command may take to find words when the limit has passed.
-pub(super) const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(200);
-
 #[derive(Clone, Copy)]
 pub(super) struct TimeLimit {
     /// `None` if the user has set no limit.

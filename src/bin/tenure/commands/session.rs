@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use tenure::{Error, Session};
 use tokio::time::timeout;
 
-use super::limit::{EXPLANATION_TIMEOUT, LEAST_ANSWER_TIMEOUT, TimeLimit};
+use super::limit::{LEAST_ANSWER_TIMEOUT, TimeLimit};
 use crate::args::Common;
 use crate::connect::{self, SessionOptions};
 use crate::failure::{Exit, Failure, LOST};
@@ -15,6 +15,9 @@ use crate::process::terminal;
 
 /// How long closing may take if the caller should not wait for it.
 const QUICK_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A session's last try to open ends up to 0.4 s after the limit. Only the session knows why etcd cannot be reached.
+const LAST_TRY_TIMEOUT: Duration = Duration::from_millis(450);
 
 /// Opens a session for `work`, and closes it afterwards. If etcd can be reached, no key and no lease is left.
 pub(super) async fn in_session(
@@ -26,8 +29,7 @@ pub(super) async fn in_session(
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(heard)?;
     let opening = connect::session(common, options, limit.length.map(|length| length.max(LEAST_ANSWER_TIMEOUT)));
-    // The session's last try comes at the limit, and knows why etcd cannot be reached.
-    let opening = timeout(limit.for_answer().saturating_add(EXPLANATION_TIMEOUT), opening);
+    let opening = timeout(limit.for_answer().saturating_add(LAST_TRY_TIMEOUT), opening);
     let session = tokio::select! {
         opened = opening => opened.unwrap_or_else(|_| Err(no_answer(common)))?,
         signal = signals.ending() => return Ok(Exit::by(signal)),
