@@ -125,7 +125,7 @@ impl Sickness {
 /// Decides for each request whether the proxy answers it.
 type Plan = Box<dyn FnMut(&Request) -> Option<(Says, Fate)> + Send>;
 
-/// Marks the empty transaction with which a connection checks a member that seems slow, as on a busy machine.
+/// Marks the empty transactions with which a connection checks a member or a token, as on a busy machine.
 #[derive(Clone)]
 struct HealthCheck;
 
@@ -270,7 +270,7 @@ async fn inspect(sidecar: &Sidecar, request: Request) -> (Request, Option<Reques
     let mut writes = false;
     if head.uri.path() == TXN {
         let txn = PbTxnRequest::decode(message).unwrap_or_default();
-        if txn == Txn::new().and_then([TxnOp::txn(Txn::new())]).into() {
+        if message.is_empty() || txn == Txn::new().and_then([TxnOp::txn(Txn::new())]).into() {
             head.extensions.insert(HealthCheck);
         }
         writes = txn
