@@ -83,6 +83,19 @@ fn a_try_does_not_wait_for_the_end_of_a_pause() {
     }
 }
 
+/// If each refusal outlasts the pause, a session that insisted on the rewrite would never delete the key.
+#[test]
+fn a_key_is_deleted_without_the_rewrite_that_was_refused_late() {
+    let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
+    hold_unsure(&mut world, 0);
+    play(&mut world, &[Release(0, AtOnce)]);
+    for _ in 0..Limits::USUAL.rewrite_pause {
+        play(&mut world, &[Tick(0)]);
+    }
+    play(&mut world, &[Fail(0, Failure::Never)]);
+    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]), "{:?}", sent(&world));
+}
+
 fn with_direct() -> World {
     World::new(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX], 1) })
 }
