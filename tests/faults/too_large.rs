@@ -121,13 +121,15 @@ async fn a_role_asks_once_for_a_name_that_is_too_long() -> TestResult {
     let world = World::start().await?;
     let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
     let session = opened(|| secured::builder(&mesh.endpoint).ttl(LONG)).await?;
-    let role = session.election("x".repeat(1_600_000)).role();
+    let mut role = session.election("x".repeat(1_600_000)).role();
     let reads = || mesh.ranges().iter().filter(|range| range.start.len() > MB).count();
     until("it has asked", async || reads() > 0).await;
     sleep(QUIET).await;
     assert_eq!(reads(), 1);
     assert!(role.has_changed().is_ok() && *role.borrow() == Role::Unknown);
-    Ok(session.close().await?)
+    session.close().await?;
+    soon("the channel closes", role.wait_for(|_| false)).await.unwrap_err();
+    Ok(())
 }
 
 /// The proxy reads these requests, and has words of its own when it does not pass them on.
