@@ -54,11 +54,14 @@ async fn open_several(builder: impl Fn() -> SessionBuilder) -> Vec<tenure::Resul
 }
 
 /// Returns the last line of each command that has failed.
-async fn run_several(world: &World, address: SocketAddr, flag: &str) -> TestResult<Vec<String>> {
+async fn run_several(world: &World, address: SocketAddr, action: &str, flag: &str) -> TestResult<Vec<String>> {
     let endpoint = address.to_string();
     let run = async |number| {
-        let args = ["lock", flag, &format!("{flag}{number}")[2..], "--", "true"];
-        tenure(world, &args).env("ETCDCTL_ENDPOINTS", &endpoint).output().await
+        let mut command = tenure(world, &[action, flag, &format!("{action}{flag}{number}")]);
+        if action == "lock" {
+            command.args(["--", "true"]);
+        }
+        command.env("ETCDCTL_ENDPOINTS", &endpoint).output().await
     };
     let mut failures = Vec::new();
     for output in join_all((0..CALLERS).map(run)).await {
@@ -83,17 +86,19 @@ async fn each_step_of_opening_finds_what_comes_shortly_before_the_limit() -> Tes
     let options =
         move || if Instant::now() < up { Err(io::Error::from_raw_os_error(EMFILE)) } else { Ok(connect_options()) };
     let login = SessionBuilder::connect_with(to_secured.to_string(), connect_options().with_user("user", "user"));
-    let (by_lease, by_options, by_login, commands) = tokio::join!(
+    let (by_lease, by_options, by_login, locks, revocations) = tokio::join!(
         open_several(|| SessionBuilder::connect(to_plain.to_string())),
         open_several(|| SessionBuilder::connect_with_fn(plain.etcd.endpoints(), options)),
         // One only, since each login takes etcd much of the last try's time.
         login.patience(LIMIT).open(),
-        run_several(&plain, to_plain, "--dial-timeout=3s"),
+        run_several(&plain, to_plain, "lock", "--dial-timeout=3s"),
+        // Its own request comes after the limit.
+        run_several(&plain, to_plain, "revoke", "--timeout=3s"),
     );
     for session in by_lease.into_iter().chain(by_options).chain([by_login]) {
         session?.close().await?;
     }
-    assert_eq!(commands?, [""; 0]);
+    assert_eq!([locks?, revocations?].concat(), [""; 0]);
     Ok(())
 }
 
@@ -111,7 +116,7 @@ async fn opening_fails_at_its_limit_and_says_why() -> TestResult {
         assert!(error.to_string().ends_with(reason), "{error}");
     };
     let command_fails = async |flag, limit| {
-        let failures = run_several(&world, port.address, flag).await.unwrap();
+        let failures = run_several(&world, port.address, "lock", flag).await.unwrap();
         assert!((limit..limit + MARGIN).contains(&begun.elapsed()), "{flag} after {:?}", begun.elapsed());
         assert_eq!(failures, vec![format!("tenure: etcd at {closed}: connection refused"); CALLERS], "{flag}");
     };

@@ -200,7 +200,7 @@ pub(super) async fn keep(
 ) -> Result<Exit, Failure> {
     let work = async |session: &Session, signals: &mut Signals| {
         // The limit of the call itself comes first, and knows more.
-        let limit = wanted.limit.for_answer().saturating_add(2 * EXPLANATION_TIMEOUT);
+        let limit = wanted.limit.with_overtime();
         let hold = tokio::select! {
             // What arrived before the command began is not for the command.
             biased;

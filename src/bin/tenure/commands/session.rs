@@ -16,9 +16,6 @@ use crate::process::terminal;
 /// How long closing may take if the caller should not wait for it.
 const QUICK_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A session's last try to open ends up to 0.4 s after the limit. Only the session knows why etcd cannot be reached.
-const LAST_TRY_TIMEOUT: Duration = Duration::from_millis(450);
-
 /// Opens a session for `work`, and closes it afterwards. If etcd can be reached, no key and no lease is left.
 pub(super) async fn in_session(
     common: &Common,
@@ -29,7 +26,8 @@ pub(super) async fn in_session(
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen(heard)?;
     let opening = connect::session(common, options, limit.length.map(|length| length.max(LEAST_ANSWER_TIMEOUT)));
-    let opening = timeout(limit.for_answer().saturating_add(LAST_TRY_TIMEOUT), opening);
+    // The session's own limit comes first. Only the session knows why etcd cannot be reached.
+    let opening = timeout(limit.with_overtime(), opening);
     let session = tokio::select! {
         opened = opening => opened.unwrap_or_else(|_| Err(no_answer(common)))?,
         signal = signals.ending() => return Ok(Exit::by(signal)),
