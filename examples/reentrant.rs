@@ -25,10 +25,10 @@ async fn main() -> anyhow::Result<()> {
         client.put(key(thing), "100", None).await?;
     }
 
-    // The owner is this value with its clones. A second call of `reentrant()` would create another owner.
-    let owner = session.mutex("examples/reentrant").reentrant();
-    take(&owner, &mut client, "nuts", 10).await?;
-    order(&owner, &mut client, 30).await?;
+    // The owner is this value. A second call of `reentrant()` would create another owner.
+    let mut owner = session.mutex("examples/reentrant").reentrant();
+    take(&mut owner, &mut client, "nuts", 10).await?;
+    order(&mut owner, &mut client, 30).await?;
 
     let left = [stock(&mut client, "nuts").await?, stock(&mut client, "bolts").await?];
     for thing in THINGS {
@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn order(owner: &ReentrantMutex, client: &mut Client, count: u32) -> anyhow::Result<()> {
+async fn order(owner: &mut ReentrantMutex, client: &mut Client, count: u32) -> anyhow::Result<()> {
     let guard = owner.lock().await?;
     println!("order holds with token {}", guard.token());
     for thing in THINGS {
@@ -50,7 +50,7 @@ async fn order(owner: &ReentrantMutex, client: &mut Client, count: u32) -> anyho
     Ok(())
 }
 
-async fn take(owner: &ReentrantMutex, client: &mut Client, thing: &str, count: u32) -> anyhow::Result<()> {
+async fn take(owner: &mut ReentrantMutex, client: &mut Client, thing: &str, count: u32) -> anyhow::Result<()> {
     let guard = owner.lock().await?;
     let left = stock(client, thing).await?.checked_sub(count).context("there is too little")?;
     println!("take holds with token {}, and leaves {left} {thing}", guard.token());

@@ -83,7 +83,7 @@ async fn read(mut client: Client) -> anyhow::Result<String> {
 }
 
 async fn no_writer_waits(config: &RwLock) -> anyhow::Result<()> {
-    let reader = config.try_read().await?.context("a writer is still there")?;
+    let reader = config.try_read().await.context("a writer is still there")?;
     reader.unlock().await?;
     Ok(())
 }

@@ -10,7 +10,7 @@ mod common;
 
 use std::time::{Duration, Instant};
 
-use tenure::Session;
+use tenure::{Error, Session};
 
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -23,13 +23,15 @@ async fn main() -> anyhow::Result<()> {
     let ours = hourly.mutex("examples/try");
 
     // Now, or not at all. If the lock is not free, `try_lock` usually only reads.
-    let guard = theirs.try_lock().await?.ok_or_else(|| anyhow::anyhow!("somebody else holds examples/try"))?;
-    anyhow::ensure!(ours.try_lock().await?.is_none(), "two hold one lock");
+    let guard = theirs.try_lock().await?;
+    let tried = ours.try_lock().await;
+    anyhow::ensure!(matches!(tried, Err(Error::NotFree { .. })), "unexpected: {tried:?}");
     println!("now:               not free, {} holds it", ours.queue().await?[0].identity());
 
-    // `None` means that the lock was not free. If etcd does not answer the question, that is an error.
+    // `NotFree` is etcd's answer. If etcd does not answer the question, that is another error.
     let begun = Instant::now();
-    anyhow::ensure!(ours.try_lock_for(LOCK_TIMEOUT).await?.is_none(), "two hold one lock");
+    let tried = ours.try_lock_for(LOCK_TIMEOUT).await;
+    anyhow::ensure!(matches!(tried, Err(Error::NotFree { .. })), "unexpected: {tried:?}");
     println!("within three:      not free, for {:.2?}", begun.elapsed());
 
     // This time the holder releases after a second, and the waiter gets the lock at once.
@@ -40,13 +42,12 @@ async fn main() -> anyhow::Result<()> {
     };
     let (left, got) = tokio::join!(leave, ours.try_lock_for(LOCK_TIMEOUT));
     left?;
-    let guard = got?.ok_or_else(|| anyhow::anyhow!("the lock was free, but was not acquired"))?;
+    let guard = got?;
     println!("within three:      got after {:.2?}, with token {}", begun.elapsed(), guard.token());
     guard.unlock().await?;
 
     // The limit covers only the waiting. So you get a free lock even with a limit of zero.
     let free = ours.try_lock_for(Duration::ZERO).await?;
-    anyhow::ensure!(free.is_some(), "the lock was free, but was not acquired");
     println!("without waiting:   got");
     drop(free); // released in the background
 

@@ -24,7 +24,7 @@ async fn run() -> anyhow::Result<()> {
     let session = timeout_at(end, tenure::Session::connect(endpoints)).await.context("etcd does not answer")??;
     let ran = session.mutex("jobs/reindex").try_with_for(end - Instant::now(), async |_guard| reindex().await).await;
     let _ = timeout(Duration::from_millis(500), session.close()).await; // without an answer, the lease expires
-    ran?.transpose()?.context("the lock was not free within three seconds") // errors of the lock, then of the work
+    ran? // the error of the lock, then that of the work
 }
 
 async fn reindex() -> anyhow::Result<()> {

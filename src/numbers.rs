@@ -102,51 +102,50 @@ impl NumberPool {
         self.check()?;
         loop {
             let number = match self.find().await {
-                Ok(Some(number)) => number,
-                // Waiting survives an outage, and reports every other error.
-                Ok(None) | Err(_) => self.wait().await?,
+                Ok(number) => number,
+                // Waiting survives an outage, and reports every error that it cannot mend.
+                Err(_) => self.wait().await?,
             };
-            if let Ok(Some(number)) = self.cool(Some(number)).await {
+            if let Ok(number) = self.cool(number).await {
                 return Ok(number);
             }
         }
     }
 
-    /// Takes a number if one is free and nobody waits. Otherwise returns `None`.
+    /// Takes a number if one is free and nobody waits.
     ///
     /// # Errors
     ///
-    /// Those of [`take`](Self::take) and [`Mutex::try_lock`], and [`Error::Lost`] if the number is lost in its
-    /// cooldown.
+    /// [`Error::NotFree`] otherwise. Those of [`take`](Self::take) and [`Mutex::try_lock`], and [`Error::Lost`] if the
+    /// number is lost in its cooldown.
     ///
     /// # Cancel safety
     ///
     /// As [`take`](Self::take).
-    pub async fn try_take(&self) -> Result<Option<Number>> {
+    pub async fn try_take(&self) -> Result<Number> {
         self.check()?;
         self.cool(self.find().await?).await
     }
 
-    /// Takes a number, and waits for at most `limit`, as [`Mutex::try_lock_for`] does. Returns `None` if no number was
-    /// free in time.
+    /// Takes a number, and waits for at most `limit`, as [`Mutex::try_lock_for`] does.
     ///
     /// # Errors
     ///
-    /// Those of [`take`](Self::take), [`Error::Lost`] if the number is lost in its cooldown, and an error if etcd has
-    /// not said by the limit whether a number is free. Once etcd has said that none is, an outage is no error: the call
-    /// returns `None` at the limit.
+    /// [`Error::NotFree`] if no number was free in time, also if an outage has begun since etcd said so. Those of
+    /// [`take`](Self::take), [`Error::Lost`] if the number is lost in its cooldown, and another error if etcd has not
+    /// said by the limit whether a number is free.
     ///
     /// # Cancel safety
     ///
     /// As [`take`](Self::take).
-    pub async fn try_take_for(&self, limit: Duration) -> Result<Option<Number>> {
+    pub async fn try_take_for(&self, limit: Duration) -> Result<Number> {
         self.check()?;
         let begun = Instant::now();
-        let mut number = self.waiters.queue.answer_within(limit, || self.find()).await?;
-        if let (None, Some(remaining)) = (&number, limit.checked_sub(begun.elapsed())) {
-            number = timeout(remaining, self.wait()).await.ok().transpose()?;
+        let mut found = self.waiters.queue.answer_within(limit, || self.find()).await;
+        if let (Err(Error::NotFree { .. }), Some(remaining)) = (&found, limit.checked_sub(begun.elapsed())) {
+            found = timeout(remaining, self.wait()).await.unwrap_or(found);
         }
-        self.cool(number).await
+        self.cool(found?).await
     }
 
     /// Runs `work` with a number, as [`Mutex::with`] does.
@@ -171,9 +170,8 @@ impl NumberPool {
     /// # Cancel safety
     ///
     /// As [`Mutex::with`].
-    pub async fn try_with<T>(&self, work: impl AsyncFnOnce(&Number) -> T) -> Result<Option<T>> {
-        let Some(number) = self.try_take().await? else { return Ok(None) };
-        number.spend(work).await.map(Some)
+    pub async fn try_with<T>(&self, work: impl AsyncFnOnce(&Number) -> T) -> Result<T> {
+        self.try_take().await?.spend(work).await
     }
 
     /// Waits for a number for at most `limit`, and runs `work` with it, as [`Mutex::try_with_for`] does.
@@ -185,9 +183,8 @@ impl NumberPool {
     /// # Cancel safety
     ///
     /// As [`Mutex::with`].
-    pub async fn try_with_for<T>(&self, limit: Duration, work: impl AsyncFnOnce(&Number) -> T) -> Result<Option<T>> {
-        let Some(number) = self.try_take_for(limit).await? else { return Ok(None) };
-        number.spend(work).await.map(Some)
+    pub async fn try_with_for<T>(&self, limit: Duration, work: impl AsyncFnOnce(&Number) -> T) -> Result<T> {
+        self.try_take_for(limit).await?.spend(work).await
     }
 
     fn check(&self) -> Result<()> {
@@ -198,7 +195,7 @@ impl NumberPool {
     }
 
     /// Takes a number if one is free and nobody waits. A try fails only if somebody else has succeeded.
-    async fn find(&self) -> Result<Option<Number>> {
+    async fn find(&self) -> Result<Number> {
         let name = self.waiters.queue.name()?;
         let session = self.waiters.session();
         let prefix = name.prefix();
@@ -209,14 +206,14 @@ impl NumberPool {
             let mut pool = read.await?.take_kvs();
             pool.retain(|kv| !session.core().has_left(kv));
             if pool.iter().any(|kv| name.is_direct(kv.key())) {
-                return Ok(None);
+                return Err(Error::not_free(self.name()));
             }
-            let Some(free) = self.first_free(&name, &pool, order) else { return Ok(None) };
-            if let Some(number) = self.try_lock(free).await? {
-                return Ok(Some(number));
+            let free = self.first_free(&name, &pool, order).ok_or_else(|| Error::not_free(self.name()))?;
+            match self.try_lock(free).await {
+                // The winner may be one of many with the same order.
+                Err(Error::NotFree { .. }) => order = Rng::new(),
+                tried => return tried,
             }
-            // The winner may be one of many with the same order.
-            order = Rng::new();
         }
     }
 
@@ -246,9 +243,9 @@ impl NumberPool {
                 continue;
             };
             match self.try_lock(free).await {
-                Ok(Some(number)) => return Ok(number),
+                Ok(number) => return Ok(number),
                 Err(error) if error.is_final() => return Err(error),
-                Ok(None) => sleep(delays.next()).await,
+                Err(Error::NotFree { .. }) => sleep(delays.next()).await,
                 Err(_) => session.core().acquire_retry(&mut delays).await,
             }
             pool.read_again();
@@ -265,10 +262,10 @@ impl NumberPool {
         repeat_with(|| order.u32(..self.count)).find(|number| !taken.contains(number))
     }
 
-    async fn try_lock(&self, number: u32) -> Result<Option<Number>> {
+    async fn try_lock(&self, number: u32) -> Result<Number> {
         let mutex = self.waiters.session().mutex(format!("{}/{number}", self.name()));
         let guard = mutex.queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
-        Ok(guard.map(|guard| Number { guard, number }))
+        Ok(Number { guard, number })
     }
 
     /// Returns the value of a mutex's key that also tells of the pool, so that the command can show it as one.
@@ -277,10 +274,8 @@ impl NumberPool {
         Value { pool, ..self.waiters.queue.statement(Rule::MUTEX) }.to_bytes()
     }
 
-    async fn cool(&self, number: Option<Number>) -> Result<Option<Number>> {
-        if let Some(number) = &number
-            && !self.cooldown.is_zero()
-        {
+    async fn cool(&self, number: Number) -> Result<Number> {
+        if !self.cooldown.is_zero() {
             number.run(sleep(self.cooldown)).await?;
         }
         Ok(number)

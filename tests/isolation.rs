@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use common::proxy::Mode;
-use common::{LONG, TestResult, World, equals, on_etcd, soon};
+use common::{IfFree as _, LONG, TestResult, World, equals, on_etcd, soon};
 use tenure::etcd_client::ConnectOptions;
 use tenure::testing::Etcd;
 use tenure::{Error, Health, Loss, Session, connect_options};
@@ -83,7 +83,7 @@ fn a_blocked_runtime_costs_an_isolated_session_nothing() -> TestResult {
         while woken.load(Ordering::SeqCst) == 0 {
             let found = client.get(held.key(), None).await?;
             assert_eq!(found.kvs().first().map(|kv| kv.create_revision()), Some(held.token().into()));
-            assert!(other.mutex("isolated").try_lock().await?.is_none(), "two hold");
+            assert!(other.mutex("isolated").try_lock().await.if_free()?.is_none(), "two hold");
             assert_eq!((*health.borrow(), held.is_valid()), (Health::Safe, true));
             assert!(!held.deadline().has_passed());
             // A deadline that lies would leave it valid when its key is gone.

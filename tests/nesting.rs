@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use tenure::etcd_client::{Txn, TxnOp};
 use tenure::testing::FakeEtcd;
 use tenure::{Guard, Session};
@@ -44,7 +44,7 @@ async fn lead(session: &Session) -> Result<()> {
 
 #[instrument(skip_all)]
 async fn step(session: &Session) -> Result<()> {
-    session.mutex("lock").try_with_for(LIMIT, async |guard| save(guard).await).await?.context("not free")?
+    session.mutex("lock").try_with_for(LIMIT, async |guard| save(guard).await).await?
 }
 
 #[instrument(skip_all)]

@@ -72,7 +72,7 @@ fn what_is_dropped_after_its_runtime_is_told_of() -> TestResult {
             let session = etcd.session(TTL).await?;
             let guard = session.mutex("after").lock().await?;
             let ticket = session.mutex("after").enqueue().await?;
-            let owner = session.mutex("after/owner").reentrant();
+            let mut owner = session.mutex("after/owner").reentrant();
             let owned = [owner.lock().await?, owner.lock().await?];
             let waiting = session.mutex("after").queue().await?.swap_remove(1);
             TestResult::Ok((session, guard, (ticket, waiting), owned))

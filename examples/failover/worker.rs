@@ -27,9 +27,9 @@ pub(crate) async fn hurried(role: &Role) -> anyhow::Result<()> {
     let session = role.session().await?;
     let mutex = session.mutex(role::MUTEX);
     role.say("waits for at most three seconds", None);
-    match mutex.try_lock_for(LOCK_TIMEOUT).await? {
-        None => role.say("gives up", None),
-        Some(guard) => role.say("holds", Some(guard.token())),
+    match mutex.try_lock_for(LOCK_TIMEOUT).await {
+        Err(tenure::Error::NotFree { .. }) => role.say("gives up", None),
+        guard => role.say("holds", Some(guard?.token())),
     }
     session.close().await?;
     Ok(())

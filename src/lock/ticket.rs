@@ -120,15 +120,6 @@ impl QueueHandle {
     pub(crate) async fn enqueue<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         claim.reach(Progress::Queued).await?;
-        Ok(self.ticket(claim))
-    }
-
-    /// A place that is not in the queue yet, unless an earlier call has just given it up.
-    pub(super) fn enter<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
-        Ok(self.ticket(self.claim(rule, value, WaitMode::Wait)?))
-    }
-
-    fn ticket<G>(&self, claim: Box<Claim>) -> Ticket<G> {
-        Ticket { campaign: self.begin_campaign(), claim: Some(claim), queue: self.clone(), granted: PhantomData }
+        Ok(Ticket { campaign: self.begin_campaign(), claim: Some(claim), queue: self.clone(), granted: PhantomData })
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::common::member::{Member, Ports};
 use crate::common::rewind::{Cluster, Snapshot};
-use crate::common::{TestResult, World, opened, skip, soon, tools, until};
+use crate::common::{IfFree as _, TestResult, World, opened, skip, soon, tools, until};
 use crate::jobs::{INVOICE, REPORT};
 use crate::versions::{Replica, TTL, Version};
 use crate::witness::Witness;
@@ -55,7 +55,7 @@ async fn a_session_keeps_its_lock_while_all_members_that_it_knew_are_replaced() 
     for (session, guard) in [(session, guard), (early, early_guard), (late, late_guard)] {
         guard.verify().await?;
         soon("another lock", session.mutex("other").with(async |_| ())).await?;
-        assert!(rival.mutex(guard.name()).try_lock().await?.is_none());
+        assert!(rival.mutex(guard.name()).try_lock().await.if_free()?.is_none());
     }
     Ok(())
 }

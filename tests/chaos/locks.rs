@@ -11,7 +11,7 @@ use crate::history::{Kind, Share};
 pub(crate) const PERMITS: u32 = 3;
 
 /// A lock of any kind, and how much of it is wanted.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) enum Lock {
     Mutex(Mutex),
     /// An owner, who locks again what it holds; a ticket is the mutex' own.
@@ -68,7 +68,7 @@ impl Lock {
         }
     }
 
-    pub(crate) async fn lock(&self) -> Result<Guard> {
+    pub(crate) async fn lock(&mut self) -> Result<Guard> {
         match self {
             Self::Mutex(mutex) => mutex.lock().await,
             Self::Owner(_, owner) => owner.lock().await,
@@ -78,7 +78,7 @@ impl Lock {
         }
     }
 
-    pub(crate) async fn try_lock(&self) -> Result<Option<Guard>> {
+    pub(crate) async fn try_lock(&mut self) -> Result<Guard> {
         match self {
             Self::Mutex(mutex) => mutex.try_lock().await,
             Self::Owner(_, owner) => owner.try_lock().await,
@@ -88,7 +88,7 @@ impl Lock {
         }
     }
 
-    pub(crate) async fn try_lock_for(&self, limit: Duration) -> Result<Option<Guard>> {
+    pub(crate) async fn try_lock_for(&mut self, limit: Duration) -> Result<Guard> {
         match self {
             Self::Mutex(mutex) => mutex.try_lock_for(limit).await,
             Self::Owner(_, owner) => owner.try_lock_for(limit).await,

@@ -15,7 +15,7 @@
 //! | `TENURE_CHAOS_SECONDS` | the duration |
 //! | `TENURE_SEED` | the seed of the faults. Two runs with the same seed still differ, because the machine's timing does |
 //! | `TENURE_CHAOS_FAULTS` | the kinds of faults, such as `FullDatabase,RestartProxy`. All by default |
-//! | `TENURE_CHAOS_OLDER` | this program, built with an older version of the crate. Half of the workers run it. `scripts/soak --beside` sets it |
+//! | `TENURE_CHAOS_OLDER` | this program as an older commit has it. Half of the workers run it. `scripts/soak --beside` sets it |
 //! | `TENURE_CHAOS_LONG` | the workers and `etcdctl` only wait in one long queue. It needs older workers. `scripts/soak --beside` sets it for its second run |
 //! | `TENURE_CHAOS_KEEP` | keeps the history and all logs. A run that fails always keeps them, and prints where they are |
 //!
@@ -56,6 +56,8 @@ mod store;
 mod together;
 #[path = "../common/tools.rs"]
 mod tools;
+#[path = "../common/tries.rs"]
+mod tries;
 mod work;
 mod worker;
 

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::held::{Held, Way, end};
 use crate::history::{How, Kind, Left, Share, What};
+use crate::tries::IfFree as _;
 use crate::work::{hold, millis};
 use crate::worker::Worker;
 
@@ -22,8 +23,8 @@ pub(crate) async fn numbers(worker: Arc<Worker>, mut rng: Rng) {
         let how = [How::Lock, How::Try, How::TryFor { millis: limit }, How::Dropped { millis: limit }][rng.usize(..4)];
         worker.log.say(What::Asked { ask, name: POOL.to_owned(), kind: Kind::Number, how });
         let outcome = match how {
-            How::Try => pool.try_take().await,
-            How::TryFor { .. } => pool.try_take_for(millis(limit)).await,
+            How::Try => pool.try_take().await.if_free(),
+            How::TryFor { .. } => pool.try_take_for(millis(limit)).await.if_free(),
             How::Dropped { .. } => timeout(millis(limit), pool.take()).await.ok().transpose(),
             _ => pool.take().await.map(Some),
         };

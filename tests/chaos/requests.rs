@@ -20,9 +20,9 @@ use crate::worker::{ASK, Worker};
 pub(crate) const DESK: &str = "desk";
 
 pub(crate) async fn desk(worker: Arc<Worker>, mut rng: Rng) {
-    let mutex = Lock::mutex(&worker.session, DESK);
+    let mut mutex = Lock::mutex(&worker.session, DESK);
     while !worker.finish.is_cancelled() {
-        if let Some(guard) = ask(&worker, &mutex, How::Lock).await {
+        if let Some(guard) = ask(&worker, &mut mutex, How::Lock).await {
             tokio::select! {
                 _ = guard.lost() => {}
                 _ = guard.revocation_requested() => worker.log.say(What::Heard { hold: Worker::hold(&guard) }),

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::held::{Way, end, say_validity};
 use crate::history::{How, Kind, Left, Share, What};
+use crate::tries::IfFree as _;
 use crate::work::{millis, put};
 use crate::worker::Worker;
 
@@ -49,8 +50,8 @@ async fn ask(worker: &Worker, names: &[&str], how: How) -> Option<MultiGuard> {
     let (ask, session) = (worker.next_ask(), &worker.session);
     worker.log.say(What::Asked { ask, name: names.join(" and "), kind: Kind::Several, how });
     let outcome = match how {
-        How::Try => session.try_lock_all(names).await,
-        How::TryFor { millis: limit } => session.try_lock_all_for(names, millis(limit)).await,
+        How::Try => session.try_lock_all(names).await.if_free(),
+        How::TryFor { millis: limit } => session.try_lock_all_for(names, millis(limit)).await.if_free(),
         How::Dropped { millis: limit } => timeout(millis(limit), session.lock_all(names)).await.ok().transpose(),
         _ => session.lock_all(names).await.map(Some),
     };

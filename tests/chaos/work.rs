@@ -16,6 +16,7 @@ use crate::check::successes::OWN;
 use crate::held::{Held, SAMPLE, Way, end, samples};
 use crate::history::{Hold, How, Kind, Left, Seen, Share, What, now};
 use crate::locks::Lock;
+use crate::tries::IfFree as _;
 use crate::worker::{ASK, Worker, deadline};
 
 pub(crate) fn millis(millis: u64) -> Duration {
@@ -26,7 +27,7 @@ pub(crate) fn millis(millis: u64) -> Duration {
 pub(crate) async fn locks(worker: Arc<Worker>, task: usize, name: &'static str, mut rng: Rng) {
     let own = format!("{OWN}{}-{task}/{name}", worker.config.process);
     while !worker.finish.is_cancelled() {
-        let lock = Lock::of(&worker.session, if rng.u32(..5) == 0 { &own } else { name }, &mut rng);
+        let mut lock = Lock::of(&worker.session, if rng.u32(..5) == 0 { &own } else { name }, &mut rng);
         let how = match rng.u32(..10) {
             0..3 => How::Lock,
             3 => How::Try,
@@ -35,8 +36,8 @@ pub(crate) async fn locks(worker: Arc<Worker>, task: usize, name: &'static str, 
             8 => How::Dropped { millis: rng.u64(..200) },
             _ => How::GivenUp { millis: rng.u64(..200) },
         };
-        if let Some(guard) = ask(&worker, &lock, how).await {
-            let guard = if matches!(how, How::Ticket { .. }) { guard } else { again(&worker, &lock, guard).await };
+        if let Some(guard) = ask(&worker, &mut lock, how).await {
+            let guard = if matches!(how, How::Ticket { .. }) { guard } else { again(&worker, &mut lock, guard).await };
             let way = if rng.bool() { Way::Unlock } else { Way::Drop };
             match rng.u32(..20) {
                 // Until its deadline, should nobody renew it meanwhile.
@@ -51,7 +52,7 @@ pub(crate) async fn locks(worker: Arc<Worker>, task: usize, name: &'static str, 
 }
 
 /// An owner that holds locks again, and gives its first guard back: the hold is that of the other.
-async fn again(worker: &Worker, lock: &Lock, guard: Guard) -> Guard {
+async fn again(worker: &Worker, lock: &mut Lock, guard: Guard) -> Guard {
     let Lock::Owner(_, owner) = lock else { return guard };
     let ask = worker.next_ask();
     // Without a quorum the try takes a while, and the end of the hold must be heard meanwhile.
@@ -59,8 +60,8 @@ async fn again(worker: &Worker, lock: &Lock, guard: Guard) -> Guard {
         other = owner.try_lock() => other,
         _ = guard.lost() => return guard,
     };
-    worker.tried("lock again what the owner holds", matches!(other, Ok(Some(_))));
-    let Ok(Some(other)) = other else { return guard };
+    worker.tried("lock again what the owner holds", other.is_ok());
+    let Ok(other) = other else { return guard };
     if other.token() == guard.token() {
         guard.unlock().await.ok();
         return other;
@@ -73,13 +74,13 @@ async fn again(worker: &Worker, lock: &Lock, guard: Guard) -> Guard {
 }
 
 /// Asks for a hold, and says so.
-pub(crate) async fn ask(worker: &Worker, lock: &Lock, how: How) -> Option<Guard> {
+pub(crate) async fn ask(worker: &Worker, lock: &mut Lock, how: How) -> Option<Guard> {
     let ask = worker.next_ask();
     worker.log.say(What::Asked { ask, name: lock.name().to_owned(), kind: lock.kind(), how });
     let outcome = match how {
         How::Lock | How::Run => lock.lock().await.map(Some),
-        How::Try => lock.try_lock().await,
-        How::TryFor { millis: limit } => lock.try_lock_for(millis(limit)).await,
+        How::Try => lock.try_lock().await.if_free(),
+        How::TryFor { millis: limit } => lock.try_lock_for(millis(limit)).await.if_free(),
         How::Ticket { drops, millis: limit } => ticket(lock, drops, millis(limit)).await.map(Some),
         How::Dropped { millis: limit } => timeout(millis(limit), lock.lock()).await.ok().transpose(),
         How::GivenUp { millis: limit } => {
@@ -166,9 +167,9 @@ impl Drop for Work<'_> {
 
 /// Writes into the set in the file, unfenced: reads it as a whole, and writes it as a whole a little later.
 pub(crate) async fn file(worker: Arc<Worker>, mut rng: Rng) {
-    let mutex = Lock::mutex(&worker.session, "file");
+    let mut mutex = Lock::mutex(&worker.session, "file");
     while !worker.finish.is_cancelled() {
-        if let Some(guard) = ask(&worker, &mutex, How::Lock).await {
+        if let Some(guard) = ask(&worker, &mut mutex, How::Lock).await {
             let (times, nap) = (rng.u32(1..5), millis(rng.u64(1..8)));
             let writing = async {
                 let work = Work::begin(&worker, &guard);
@@ -203,9 +204,9 @@ pub(crate) fn read(path: &Path) -> Vec<u64> {
 
 /// Writes into a set in etcd, fenced: reads how many there are, and puts the next.
 pub(crate) async fn fenced(worker: Arc<Worker>, mut rng: Rng) {
-    let mutex = Lock::mutex(&worker.session, "fenced");
+    let mut mutex = Lock::mutex(&worker.session, "fenced");
     while !worker.finish.is_cancelled() {
-        if let Some(guard) = ask(&worker, &mutex, How::Lock).await {
+        if let Some(guard) = ask(&worker, &mut mutex, How::Lock).await {
             let (times, careless) = (rng.u32(1..4), rng.u32(..4) == 0);
             let nap = millis(rng.u64(..if careless { 400 } else { 30 }));
             let writing = async {

@@ -69,30 +69,37 @@ async fn each_form_of_a_mutex_gets_a_free_lock() -> Result<()> {
     block!(locks, 1);
     assert_eq!(value(&session, "index/pages").await?, "42");
     block!(locks, 2);
-    let mutex = session.mutex("jobs/reindex");
-    block!(mistakes, 4);
-    assert!(ran.is_some());
+    let (mutex, deadline, cancel) = (session.mutex("jobs/reindex"), Instant::now() + TTL, CancellationToken::new());
+    block!(locks, 3);
+    block!(locks, 4);
+    guard.unlock().await?;
+    block!(locks, 5);
+    guard.unlock().await?;
     let mut progress = interval(Duration::from_secs(1));
     block!(locks, 7);
     Ok(guard.unlock().await?)
 }
 
 #[tokio::test]
-async fn a_duration_a_deadline_and_a_cancellation_end_a_wait() -> Result<()> {
+async fn no_work_follows_a_try_a_deadline_or_a_cancellation_while_the_lock_is_taken() -> Result<()> {
     let (_etcd, session) = start().await?;
     let mutex = session.mutex("name");
     let _held = mutex.lock().await?;
-    let deadline = Instant::now();
-    let cancel = CancellationToken::new();
+    let reindex = async || -> Result<()> { panic!("it runs beside the holder") };
     block!(locks, 3);
-    assert!(guard.is_none());
-    block!(locks, 4);
-    assert!(guard.is_none());
+
+    let deadline = Instant::now();
+    let waited = async {
+        block!(locks, 4);
+        guard.unlock().await
+    };
+    assert!(matches!(waited.await, Err(Error::NotFree { .. })));
+
+    let cancel = CancellationToken::new();
     let stop = cancel.clone();
     tokio::spawn(async move { stop.cancel() });
     block!(locks, 5);
-    assert!(guard.is_none());
-    Ok(())
+    panic!("it goes on with {guard:?}")
 }
 
 #[tokio::test]
@@ -106,7 +113,7 @@ async fn a_cancellation_ends_the_work_and_frees_the_lock() -> Result<()> {
         pending::<Result<()>>()
     };
     block!(locks, 6);
-    assert!(cancel.is_cancelled() && mutex.try_lock_for(TTL).await?.is_some());
+    assert!(cancel.is_cancelled() && mutex.try_lock_for(TTL).await.is_ok());
     Ok(())
 }
 
@@ -116,7 +123,7 @@ async fn readers_and_permits_share() -> Result<()> {
     block!(locks, 8);
     reader.unlock().await?;
     let _writer = writer.granted().await?;
-    assert!(config.try_read().await?.is_none());
+    assert!(matches!(config.try_read().await, Err(Error::NotFree { .. })));
 
     block!(locks, 9);
     let other = session.semaphore("gpu", 6).acquire().await;
@@ -206,7 +213,7 @@ async fn a_guard_without_a_variable_protects_nothing() -> Result<()> {
     let (etcd, session) = start().await?;
     let mutex = session.mutex("name");
     let other = Session::connect(etcd.endpoints()).await?.mutex("name");
-    let work = async || assert!(matches!(other.try_with_for(TTL, async |_| ()).await, Ok(Some(()))));
+    let work = async || other.try_with_for(TTL, async |_| ()).await.expect("nobody holds");
     block!(mistakes, 3);
     Ok(())
 }
@@ -249,7 +256,7 @@ impl Steps {
             may_finish.recv()
         };
         let handler = async move |tracker: TaskTracker| {
-            block!(mistakes, 5);
+            block!(mistakes, 4);
             Ok(())
         };
         let mut block = Box::pin(handler(tracker.clone()));

@@ -10,7 +10,7 @@ use crate::common::command::{Running, program, tenure};
 use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::mesh::{Fate, Mesh, Says};
 use crate::common::tools::TENURE;
-use crate::common::{self, LONG, TestResult, World, on, soon, until};
+use crate::common::{self, IfFree as _, LONG, TestResult, World, on, soon, until};
 use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _};
 use tenure::etcd_client::{Client, Permission, PermissionType, RoleRevokePermissionOptions};
@@ -84,7 +84,7 @@ async fn the_permissions_of_the_guide_suffice() -> TestResult {
         soon("locks", lock(world)).await?;
         let (one, other) = (open(world, "one").await?, open(world, "other").await?);
         let (reader, writer) = (one.rwlock("name").read().await?, other.rwlock("name"));
-        assert!(writer.try_write().await?.is_none());
+        assert!(writer.try_write().await.if_free()?.is_none());
         reader.unlock().await?;
         one.semaphore("name", 2).acquire().await?.unlock().await?;
 

@@ -15,6 +15,7 @@ pub(crate) mod proxy;
 pub(crate) mod rewind;
 pub(crate) mod secured;
 pub(crate) mod tools;
+mod tries;
 pub(crate) mod web_proxy;
 
 use std::fmt::Debug;
@@ -44,6 +45,8 @@ use tokio::time::Instant;
 
 use self::backend::Backend;
 use self::proxy::Link;
+#[allow(unused_imports, reason = "not every file tries")]
+pub(crate) use self::tries::IfFree;
 
 pub(crate) type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::common::proxy::Mode;
 use crate::common::{
-    ByHand, DropFlag, Drops, LONG, Progress, TestResult, World, endless, equals, on_both, on_etcd, short, soon, until,
+    ByHand, DropFlag, Drops, IfFree as _, LONG, Progress, TestResult, World, endless, equals, on_both, on_etcd, short,
+    soon, until,
 };
 use tenure::etcd_client::{CompactionOptions, PutOptions};
 use tenure::{Election, Error, Leadership, Loss, Observation, Observations};
@@ -102,16 +103,19 @@ async fn candidates_who_wait_longer_than_their_ttl_are_not_all_elected() -> Test
 async fn a_try_neither_stands_nor_writes_where_somebody_leads() -> TestResult {
     on_both(async |world| {
         let (one, other) = (world.session().await?.election("e"), world.session().await?.election("e"));
-        let term = one.try_campaign("one").await?.expect("nobody leads");
+        let term = one.try_campaign("one").await?;
         let before = world.revision().await;
-        assert!(other.try_campaign("other").await?.is_none());
-        assert!(other.try_campaign("other").await?.is_none(), "now it knows that somebody leads, and looks first");
+        assert!(other.try_campaign("other").await.if_free()?.is_none());
+        assert!(
+            other.try_campaign("other").await.if_free()?.is_none(),
+            "now it knows that somebody leads, and looks first"
+        );
         assert_eq!(world.revision().await, before);
-        assert!(other.try_campaign_for("other", Duration::from_millis(20)).await?.is_none());
+        assert!(other.try_campaign_for("other", Duration::from_millis(20)).await.if_free()?.is_none());
         term.resign().await?;
         // The candidate that went without is withdrawn in the background.
         until("no candidate", async || one.candidates().await.is_ok_and(|all| all.is_empty())).await;
-        other.try_campaign_for("other", Duration::ZERO).await?.expect("nobody leads").resign().await?;
+        other.try_campaign_for("other", Duration::ZERO).await?.resign().await?;
         Ok(())
     })
     .await

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::log::Log;
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
+use crate::common::{ByHand, Drops, IfFree as _, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Group, MemberInfo};
 use tokio_stream::StreamExt as _;
@@ -228,7 +228,7 @@ async fn a_session_warns_once_if_it_campaigns_and_joins_under_one_name() -> Test
     assert_eq!(warnings(""), 0, "to read is no use");
 
     for _ in 0..2 {
-        assert!(session.election("joined-first").try_campaign("").await?.is_none());
+        assert!(session.election("joined-first").try_campaign("").await.if_free()?.is_none());
         session.group("led-first").join("").await?.leave().await?;
         drop(session.election("shared").enqueue("").await?);
         assert_eq!(["joined-first", "led-first", "shared"].map(warnings), [1; 3], "{}", log.written());

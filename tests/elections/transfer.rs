@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::etcdctl::Etcdctl;
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{ByHand, Drops, IfFree as _, LONG, Progress, TestResult, World, equals, on_etcd, soon, until};
 use tenure::etcd_client::{Client, GetOptions, KeyValue, SortOrder, SortTarget};
 use tenure::testing::FakeEtcd;
 use tenure::{Election, Error, FencingToken, Leadership, Loss, Observation, Session, Ticket};
@@ -348,7 +348,7 @@ async fn a_ticket_gives_way_while_it_is_awaited_and_keeps_its_place_otherwise() 
         let (election, term) = lead(world, IMPATIENT).await?;
         let mut ticket = named(world, "ticket", PATIENT).await?.election("e").enqueue("ticket").await?;
         let limited = named(world, "limited", PATIENT).await?.election("e");
-        let limited = tokio::spawn(async move { limited.try_campaign_for("limited", LONG).await });
+        let limited = tokio::spawn(async move { limited.try_campaign_for("limited", LONG).await.if_free() });
         equals("candidates", 3, async || order(&election).await.unwrap().len()).await;
         let [c] = stand(world, "e", ["c"]).await?;
         let refused = soon("the transfer", term.transfer_to("c")).await;

@@ -17,6 +17,8 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use crate::common::IfFree as _;
+
 const TTL: Duration = Duration::from_secs(10);
 
 /// etcd looks for expired leases this often.
@@ -27,7 +29,7 @@ async fn a_lock_is_held_and_handed_over() -> Result<()> {
     let etcd = FakeEtcd::new();
     let (first, second) = (etcd.session(TTL).await?, etcd.session(TTL).await?);
     let guard = first.mutex("jobs").lock().await?;
-    assert!(second.mutex("jobs").try_lock().await?.is_none());
+    assert!(second.mutex("jobs").try_lock().await.if_free()?.is_none());
     let mut ticket = second.mutex("jobs").enqueue().await?;
     assert_eq!(ticket.position().await?, 1);
     let token = guard.token();
@@ -400,7 +402,7 @@ async fn a_slow_etcd_answers_each_call() -> Result<()> {
     for latency in [500, 1_500, 2_200].map(Duration::from_millis) {
         etcd.latency(latency);
         let begun = Instant::now();
-        let guard = session.mutex("jobs").try_lock().await?.expect("it is free");
+        let guard = session.mutex("jobs").try_lock().await?;
         assert!(begun.elapsed() < latency * 2 + Duration::from_millis(100), "{:?}", begun.elapsed());
         guard.verify().await?;
         guard.unlock().await?;

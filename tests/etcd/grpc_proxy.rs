@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
-use crate::common::{LONG, TestResult, World, on_etcd, soon, until, waits};
+use crate::common::{IfFree as _, LONG, TestResult, World, on_etcd, soon, until, waits};
 use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
 use tenure::{Loss, Observation, Session, SessionBuilder};
@@ -49,9 +49,9 @@ async fn locks_are_handed_over_in_order() -> TestResult {
             guard = soon("the last is told of the release", last.granted()).await?;
             guard.verify().await?;
         }
-        assert!(other.mutex("name").try_lock().await?.is_none());
+        assert!(other.mutex("name").try_lock().await.if_free()?.is_none());
         guard.unlock().await?;
-        let guard = other.mutex("name").try_lock().await?.expect("it is free");
+        let guard = other.mutex("name").try_lock().await?;
         guard.unlock().await?;
         Ok(())
     })

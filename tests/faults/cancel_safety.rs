@@ -9,7 +9,8 @@ use std::any::Any;
 use std::pin::Pin;
 
 use crate::common::{
-    self, ByHand, Drops, LIMIT, LONG, Progress, TestResult, World, equals, on_both, shared, short, soon, until,
+    self, ByHand, Drops, IfFree as _, LIMIT, LONG, Progress, TestResult, World, equals, on_both, shared, short, soon,
+    until,
 };
 use tenure::{Error, Guard, Loss, Semaphore, Session, Ticket};
 
@@ -50,28 +51,32 @@ fn doing<T: Any>(acquisition: impl Future<Output = tenure::Result<T>> + 'static)
 /// Everything that takes a place, and what it returns.
 const WAYS: [Way; 16] = [
     ("lock", Kind::Mutex, |session| doing(async move { session.mutex("name").lock().await })),
-    ("try_lock", Kind::Mutex, |session| doing(async move { session.mutex("name").try_lock().await })),
-    ("try_lock_for", Kind::Mutex, |session| doing(async move { session.mutex("name").try_lock_for(LIMIT).await })),
+    ("try_lock", Kind::Mutex, |session| doing(async move { session.mutex("name").try_lock().await.if_free() })),
+    ("try_lock_for", Kind::Mutex, |session| {
+        doing(async move { session.mutex("name").try_lock_for(LIMIT).await.if_free() })
+    }),
     ("enqueue", Kind::Mutex, |session| doing(async move { session.mutex("name").enqueue().await?.granted().await })),
     ("reentrant lock", Kind::Mutex, |session| doing(async move { session.mutex("name").reentrant().lock().await })),
     ("try_reentrant lock", Kind::Mutex, |session| {
-        doing(async move { session.mutex("name").reentrant().try_lock().await })
+        doing(async move { session.mutex("name").reentrant().try_lock().await.if_free() })
     }),
     ("try_reentrant lock_for", Kind::Mutex, |session| {
-        doing(async move { session.mutex("name").reentrant().try_lock_for(LIMIT).await })
+        doing(async move { session.mutex("name").reentrant().try_lock_for(LIMIT).await.if_free() })
     }),
     ("read", Kind::RwLock, |session| doing(async move { session.rwlock("name").read().await })),
-    ("try_read", Kind::RwLock, |session| doing(async move { session.rwlock("name").try_read().await })),
-    ("try_read_for", Kind::RwLock, |session| doing(async move { session.rwlock("name").try_read_for(LIMIT).await })),
+    ("try_read", Kind::RwLock, |session| doing(async move { session.rwlock("name").try_read().await.if_free() })),
+    ("try_read_for", Kind::RwLock, |session| {
+        doing(async move { session.rwlock("name").try_read_for(LIMIT).await.if_free() })
+    }),
     ("enqueue_read", Kind::RwLock, |session| {
         doing(async move { session.rwlock("name").enqueue_read().await?.granted().await })
     }),
     ("acquire", Kind::Semaphore, |session| doing(async move { semaphore(&session).acquire().await })),
     ("try_acquire_many", Kind::Semaphore, |session| {
-        doing(async move { semaphore(&session).try_acquire_many(2).await })
+        doing(async move { semaphore(&session).try_acquire_many(2).await.if_free() })
     }),
     ("try_acquire_for", Kind::Semaphore, |session| {
-        doing(async move { semaphore(&session).try_acquire_for(LIMIT).await })
+        doing(async move { semaphore(&session).try_acquire_for(LIMIT).await.if_free() })
     }),
     ("enqueue_many", Kind::Semaphore, |session| {
         doing(async move { semaphore(&session).enqueue_many(2).await?.granted().await })
@@ -293,8 +298,8 @@ type Together = (&'static str, fn(Session) -> Doing);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 const TOGETHER: [Together; 3] = [
-    ("try_lock_all", |session| doing(async move { session.try_lock_all(NAMES).await })),
-    ("try_lock_all_for", |session| doing(async move { session.try_lock_all_for(NAMES, LIMIT).await })),
+    ("try_lock_all", |session| doing(async move { session.try_lock_all(NAMES).await.if_free() })),
+    ("try_lock_all_for", |session| doing(async move { session.try_lock_all_for(NAMES, LIMIT).await.if_free() })),
     ("lock_all", |session| doing(async move { session.lock_all(NAMES).await })),
 ];
 
@@ -350,52 +355,6 @@ async fn several_locks_dropped_when_the_one_is_free_give_back_all() -> TestResul
                 soon(&case, next.granted()).await?.unlock().await?;
                 equals(&case, [0, 0, 0], async || standing(world).await).await;
                 if done {
-                    break;
-                }
-            }
-        }
-        Ok(())
-    })
-    .await
-}
-
-/// For `lock` beside a clone's: see `a_clone_dropped_at_any_poll_leaves_the_other_its_place` in `reentrant`.
-#[tokio::test]
-#[ignore = "long"]
-async fn an_owner_s_dropped_try_leaves_its_clone_the_place() -> TestResult {
-    on_both(async |world: &World| {
-        for ([holding, session, other], limited, drops) in cases(world, &[false, true]).await? {
-            let owner = session.mutex("name").reentrant();
-            let attempt = async || match limited {
-                true => owner.try_lock_for(LIMIT).await,
-                false => owner.try_lock().await,
-            };
-            // While another holds, and since it has let go.
-            for (released, polls) in (0..MANY).flat_map(|polls| [(false, polls), (true, polls)]) {
-                let case = format!("limited: {limited}, {polls} polls, {drops:?}, released: {released}");
-                let guard = holding.mutex("name").lock().await?;
-                let mut waiting = ByHand::new(owner.lock());
-                waiting.poll_until_queued(world, "name/", 2).await;
-                let mut next = other.mutex("name").enqueue().await?;
-                let mut trying = ByHand::new(attempt());
-                let mut progress = trying.poll(polls, drops).await;
-                if released {
-                    guard.unlock().await?;
-                    if matches!(progress, Progress::Polled | Progress::Quiet) {
-                        progress = trying.poll(polls, drops).await;
-                    }
-                    drop((trying, progress));
-                } else {
-                    drop((trying, progress));
-                    assert_eq!(next.position().await?, 2, "{case}");
-                    guard.unlock().await?;
-                }
-                let locked = waiting.end().await;
-                locked?.unlock().await?;
-                soon(&case, next.granted()).await?.unlock().await?;
-                equals(&case, Vec::new(), async || world.keys("name/").await).await;
-                // More than any of these takes beside a clone that waits.
-                if polls == 8 && released {
                     break;
                 }
             }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{self, DropFlag, TestResult, World, endless, equals, on_etcd, soon, until};
+use crate::common::{self, DropFlag, IfFree as _, TestResult, World, endless, equals, on_etcd, soon, until};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Health, Loss};
 use tokio::time::{Instant, sleep};
@@ -364,7 +364,7 @@ async fn closing_asks_again_if_etcd_refuses_to_revoke_the_lease() -> TestResult 
     etcd.fail_next(PERMISSION_DENIED, "etcdserver: permission denied");
     session.close().await?;
     assert!(Instant::now() < expiry);
-    assert!(other.mutex("name").try_lock().await?.is_some());
+    assert!(other.mutex("name").try_lock().await.if_free()?.is_some());
     Ok(())
 }
 

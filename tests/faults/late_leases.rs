@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::common::log::Log;
 use crate::common::mesh::{ENVOY, Fate, Mesh};
-use crate::common::{TestResult, World, opened, secured, soon, until};
+use crate::common::{IfFree as _, TestResult, World, opened, secured, soon, until};
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ async fn a_second_revocation_of_an_expired_lease_frees_no_lock() -> TestResult {
     let guard = soon("it holds", session.mutex("name").lock()).await?;
     let revoked = world.client().lease_revoke(expired.unwrap()).await;
     assert!(revoked.is_err(), "the id was granted again");
-    let rival = world.session().await?.mutex("name").try_lock().await?;
+    let rival = world.session().await?.mutex("name").try_lock().await.if_free()?;
     assert!(rival.is_none() || !guard.is_valid());
     Ok(())
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::common::{LIMIT, LONG, TestResult, World, equals, on_both, on_etcd, soon, until};
+use crate::common::{IfFree as _, LIMIT, LONG, TestResult, World, equals, on_both, on_etcd, soon, until};
 use futures_util::future::join_all;
-use tenure::{Error, Guard, Loss};
+use tenure::{Error, Loss};
 use tokio::time::{Instant, timeout};
 
 /// More than a call may be late on a loaded machine, and less than any limit of the crate's own.
@@ -31,9 +31,8 @@ async fn a_limit_is_kept_by_each_kind_of_lock_while_etcd_hangs() -> TestResult {
         for (limit, least) in [(Duration::from_millis(1_500), 1_500), (Duration::from_millis(100), 1_000)] {
             let least = Duration::from_millis(least);
             let (mutex, lock, semaphore) = (session.mutex("m"), session.rwlock("r"), session.semaphore("s", 2));
-            let (reentrant, election) = (session.mutex("o").reentrant(), session.election("e"));
-            let calls: Vec<(&str, tenure::Result<Option<()>>)> = takes(world, least, async {
-                let nothing = |guard: tenure::Result<Option<Guard>>| guard.map(|guard| guard.map(drop));
+            let (mut reentrant, election) = (session.mutex("o").reentrant(), session.election("e"));
+            let calls: Vec<(&str, tenure::Result<()>)> = takes(world, least, async {
                 let (mutex, read, write, permit, reentrant, term, all) = tokio::join!(
                     mutex.try_lock_for(limit),
                     lock.try_read_for(limit),
@@ -44,13 +43,13 @@ async fn a_limit_is_kept_by_each_kind_of_lock_while_etcd_hangs() -> TestResult {
                     session.try_lock_all_for(["a", "b"], limit),
                 );
                 vec![
-                    ("mutex", nothing(mutex)),
-                    ("read", nothing(read)),
-                    ("write", nothing(write)),
-                    ("semaphore", nothing(permit)),
-                    ("reentrant", nothing(reentrant)),
-                    ("election", term.map(|term| term.map(drop))),
-                    ("several", all.map(|all| all.map(drop))),
+                    ("mutex", mutex.map(drop)),
+                    ("read", read.map(drop)),
+                    ("write", write.map(drop)),
+                    ("semaphore", permit.map(drop)),
+                    ("reentrant", reentrant.map(drop)),
+                    ("election", term.map(drop)),
+                    ("several", all.map(drop)),
                 ]
             })
             .await?;
@@ -71,7 +70,7 @@ async fn a_wait_that_began_before_etcd_hangs_ends_at_its_limit() -> TestResult {
         let guard = holding.mutex("name").lock().await?;
         let mutex = waiting.mutex("name");
         let limit = Duration::from_secs(2);
-        let (begun, wait) = (Instant::now(), tokio::spawn(async move { mutex.try_lock_for(limit).await }));
+        let (begun, wait) = (Instant::now(), tokio::spawn(async move { mutex.try_lock_for(limit).await.if_free() }));
         // Two of them are the waiter's: it has heard that it must wait.
         equals("watches", 5.0, async || world.watches().await).await;
         let none = takes(world, limit.saturating_sub(begun.elapsed()), wait).await???;
@@ -141,7 +140,7 @@ async fn a_thousand_tries_of_a_frozen_etcd_send_little_and_leave_nothing() -> Te
         let limit = if world.is_fake() { Duration::from_secs(3) } else { LIMIT };
         let outcomes = timeout(limit, tries).await;
         world.etcd.resume(0)?;
-        assert!(outcomes?.iter().all(Result::is_err), "somebody has heard of etcd");
+        assert!(outcomes?.into_iter().all(|tried| tried.if_free().is_err()), "somebody has heard of etcd");
         until("nothing is left", async || world.keys("name/").await.is_empty()).await;
         let written = world.revision().await - before;
         assert!(written < 500, "{written} writes for 1,000 tries");

@@ -7,7 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{Detour, DropFlag, TestResult, World, endless, equals, on, on_both, on_etcd, soon, until};
+use crate::common::{
+    Detour, DropFlag, IfFree as _, TestResult, World, endless, equals, on, on_both, on_etcd, soon, until,
+};
 use tenure::etcd_client::Txn;
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Guard, Health, Loss, Session};
@@ -581,8 +583,8 @@ async fn only_a_guard_keeps_a_lost_lease() -> TestResult {
     etcd.kill();
     assert_eq!((&mut lost).await, Loss::Expired);
     etcd.restart();
-    assert!(mutex.try_lock_for(ttl / 4).await?.is_none());
+    assert!(mutex.try_lock_for(ttl / 4).await.if_free()?.is_none());
     drop(guard);
-    assert!(mutex.try_lock_for(Duration::from_secs(1)).await?.is_some());
+    assert!(mutex.try_lock_for(Duration::from_secs(1)).await.if_free()?.is_some());
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::proxy::{self, Mode};
-use crate::common::{LONG, TestResult, World, equals, on, on_both, on_etcd, secured, soon, until};
+use crate::common::{IfFree as _, LONG, TestResult, World, equals, on, on_both, on_etcd, secured, soon, until};
 use tenure::etcd_client::{Client, CompactionOptions, ConnectOptions, Txn, TxnOp};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Guard, Loss, Result, Session};
@@ -80,7 +80,7 @@ async fn a_lock_asked_for_and_a_release_made_during_an_outage_happen_after_it() 
         let unlocking = tokio::spawn(holder.unlock());
         let mutex = one.mutex("name");
         let last = tokio::spawn(async move { mutex.lock().await });
-        assert!(one.mutex("name").try_lock().await.is_err(), "no answer is no `None`");
+        assert!(one.mutex("name").try_lock().await.if_free().is_err(), "no answer is not `NotFree`");
         world.etcd.restart(0).await?;
         soon("the release", unlocking).await??;
         for next in [next, last] {

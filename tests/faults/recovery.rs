@@ -9,7 +9,7 @@ use tenure::{Health, Role, Session};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::common::{TestResult, World, opened, secured, soon};
+use crate::common::{IfFree as _, TestResult, World, opened, secured, soon};
 
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ async fn calls_and_close_do_not_wait_for_a_recovery() -> TestResult {
     assert!(session.election("name").leader().await.is_err());
     assert!(begun.elapsed() < 6 * SECOND, "{:?}", begun.elapsed());
     let begun = Instant::now();
-    assert!(session.mutex("name").try_lock_for(3 * SECOND).await.is_err());
+    assert!(session.mutex("name").try_lock_for(3 * SECOND).await.if_free().is_err());
     session.close().await?;
     assert!(begun.elapsed() < 4 * SECOND, "{:?}", begun.elapsed());
 

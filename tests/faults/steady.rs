@@ -31,11 +31,11 @@ impl Call {
         let mutex = session.mutex(&name);
         match self {
             Self::Lock => matches!(timeout(CALL_LIMIT, mutex.lock()).await, Ok(Ok(_))),
-            Self::TryLock => matches!(timeout(CALL_LIMIT, mutex.try_lock()).await, Ok(Ok(Some(_)))),
-            Self::TryLockFor => matches!(mutex.try_lock_for(CALL_LIMIT).await, Ok(Some(_))),
+            Self::TryLock => matches!(timeout(CALL_LIMIT, mutex.try_lock()).await, Ok(Ok(_))),
+            Self::TryLockFor => mutex.try_lock_for(CALL_LIMIT).await.is_ok(),
             Self::FencedWrite => {
                 let write = Txn::new().and_then([TxnOp::put("balance", "", None)]);
-                matches!(mutex.try_with_for(CALL_LIMIT, async |guard| guard.txn(write).await).await, Ok(Some(Ok(_))))
+                matches!(mutex.try_with_for(CALL_LIMIT, async |guard| guard.txn(write).await).await, Ok(Ok(_)))
             }
             Self::Register => matches!(timeout(CALL_LIMIT / 2, session.register(name, "")).await, Ok(Ok(_))),
         }

@@ -279,7 +279,7 @@ async fn an_expired_token_costs_neither_a_hold_nor_a_place() -> TestResult {
         guard.unlock().await?;
         let guard = soon("it is its turn", ticket.granted()).await?;
         guard.unlock().await?;
-        let guard = one.mutex("ours/other").try_lock().await?.expect("it is free");
+        let guard = one.mutex("ours/other").try_lock().await?;
         guard.unlock().await?;
         drop((one, other, ticket));
         disable_auth(world).await

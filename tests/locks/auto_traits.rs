@@ -30,7 +30,6 @@ fn future<F: Future + Send + 'static>(_: F) {}
 fn handles_can_be_cloned_and_shared() {
     handle::<Session>();
     handle::<Mutex>();
-    handle::<ReentrantMutex>();
     handle::<RwLock>();
     handle::<Semaphore>();
     handle::<Election>();
@@ -54,6 +53,7 @@ fn handles_can_be_cloned_and_shared() {
 
 #[test]
 fn guards_tickets_and_builders_can_be_sent_and_shared() {
+    shared::<ReentrantMutex>();
     shared::<Guard>();
     shared::<MultiGuard>();
     shared::<Leadership>();
@@ -168,11 +168,11 @@ fn every_future_can_be_spawned(
 /// The same for an owner's handle.
 #[expect(dead_code, reason = "compiling it is the test")]
 fn every_future_of_a_reentrant_lock_can_be_spawned(owner: fn() -> ReentrantMutex) {
-    let here = owner();
+    let mut here = owner();
     future(async move { here.lock().await });
-    let here = owner();
+    let mut here = owner();
     future(async move { here.try_lock().await });
-    let here = owner();
+    let mut here = owner();
     future(async move { here.try_lock_for(Duration::ZERO).await });
     let here = owner();
     future(async move { here.queue().await });
@@ -251,11 +251,11 @@ fn work_under_every_kind_of_lock_can_be_spawned(session: fn() -> Session) {
     let work = async move {
         let (mutex, limit) = (here.mutex("a"), Duration::ZERO);
         mutex.with(async |guard| guard.txn(Txn::new()).await.map(|_| text.len())).await??;
-        mutex.try_with(async |guard| guard.verify().await).await?;
-        mutex.try_with_for(limit, async |guard| guard.verify().await).await?;
-        mutex.reentrant().with(async |guard| guard.verify().await).await??;
+        mutex.try_with(async |guard| guard.verify().await).await??;
+        mutex.try_with_for(limit, async |guard| guard.verify().await).await??;
+        mutex.reentrant().with(async |guard, _| guard.verify().await).await??;
         here.rwlock("a").with_read(async |guard| guard.verify().await).await??;
-        here.rwlock("a").try_with_write_for(limit, async |guard| guard.verify().await).await?;
+        here.rwlock("a").try_with_write_for(limit, async |guard| guard.verify().await).await??;
         here.semaphore("a", 2).with_many(2, async |guard| guard.verify().await).await??;
         here.with_all(["a", "b"], async |guards| guards.verify().await).await??;
         here.semaphore("a", 1).with(async |guard| guard.verify().await).await?

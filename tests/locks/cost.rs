@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{self, LONG, Requests, TestResult, World, on_etcd, soon};
+use crate::common::{self, IfFree as _, LONG, Requests, TestResult, World, on_etcd, soon};
 use futures_util::future::try_join_all;
 use tenure::Session;
 use tenure::testing::FakeEtcd;
@@ -21,7 +21,7 @@ async fn an_uncontended_lock_is_one_request_and_an_unlock_is_one() -> TestResult
             assert_eq!(held.since(before), Requests { txns: 1, reads: 0, writes: 0 });
             guard.unlock().await?;
             assert_eq!(world.requests().await.since(held).all(), 1);
-            let guard = mutex.try_lock().await?.expect("it is free");
+            let guard = mutex.try_lock().await?;
             guard.unlock().await?;
         }
         // Nothing follows later either.
@@ -47,7 +47,7 @@ async fn an_uncontended_read_lock_is_one_request_and_its_release_is_one() -> Tes
             assert_eq!(held.since(before), Requests { txns: 1, reads: 0, writes: 0 });
             guard.unlock().await?;
             assert_eq!(world.requests().await.since(held), Requests { txns: 0, reads: 0, writes: 1 });
-            lock.try_read().await?.expect("readers alone are there").unlock().await?;
+            lock.try_read().await?.unlock().await?;
             assert_eq!(world.requests().await.since(begun).all(), 4 * round);
         }
         // Nothing follows later either.
@@ -184,10 +184,10 @@ async fn a_failed_try_is_one_request() -> TestResult {
         let session = world.session().await?;
         let mutex = session.mutex("name");
         let before = world.settled_requests(3.0).await;
-        assert!(mutex.try_lock().await?.is_none());
+        assert!(mutex.try_lock().await.if_free()?.is_none());
         assert_eq!(world.requests().await.since(before), Requests { txns: 1, reads: 0, writes: 0 });
         for n in 1..10 {
-            assert!(mutex.try_lock().await?.is_none());
+            assert!(mutex.try_lock().await.if_free()?.is_none());
             assert_eq!(world.requests().await.since(before), Requests { txns: 1, reads: n, writes: 0 });
         }
         guard.unlock().await?;

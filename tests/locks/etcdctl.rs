@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::etcdctl::Etcdctl;
-use crate::common::{ByHand, TestResult, World, equals, on_etcd, soon};
+use crate::common::{ByHand, IfFree as _, TestResult, World, equals, on_etcd, soon};
 
 /// What it leaves behind when it ends: it does not revoke its lease.
 const TTL: &str = "--ttl=2";
@@ -18,7 +18,7 @@ async fn etcdctl_lock_and_a_mutex_take_turns() -> TestResult {
         let mut theirs = Etcdctl::run(world, &["lock", TTL, "name"])?;
         let key = theirs.line().await?;
         assert_eq!(mutex.queue().await?[0].key(), key);
-        assert!(mutex.try_lock().await?.is_none());
+        assert!(mutex.try_lock().await.if_free()?.is_none());
         let mut ticket = mutex.enqueue().await?;
         assert_eq!(ticket.position().await?, 1);
         // ... and another of theirs for ours.
@@ -50,7 +50,7 @@ async fn a_name_with_slashes_anywhere_is_the_same_lock_to_etcdctl() -> TestResul
         let names = ["/my-lock/", "/my-lock", "my-lock/", "my-lock", "a//b", "a/b"];
         let mut guards = Vec::new();
         for name in names {
-            let guard = session.mutex(name).try_lock().await?.expect("the other names do not stand in the way");
+            let guard = session.mutex(name).try_lock().await?;
             let theirs = Etcdctl::run(world, &["lock", TTL, name, "--", "echo", "inside"])?;
             equals("theirs waits", 2, async || session.mutex(name).queue().await.unwrap().len()).await;
             guards.push((guard, theirs));
@@ -96,8 +96,8 @@ async fn etcdctl_lock_waits_for_readers_and_permits_and_they_for_it() -> TestRes
             equals("they queue", 3, async || world.keys(name).await.len()).await;
         }
         let mut behind = (lock.enqueue_read().await?, semaphore.enqueue().await?);
-        assert!(lock.try_read().await?.is_none());
-        assert!(semaphore.try_acquire().await?.is_none());
+        assert!(lock.try_read().await.if_free()?.is_none());
+        assert!(semaphore.try_acquire().await.if_free()?.is_none());
         for guard in ours {
             guard.unlock().await?;
         }
@@ -160,7 +160,7 @@ async fn etcdctl_lock_and_a_writer_take_turns() -> TestResult {
 async fn etcdctl_lock_and_an_owner_that_locks_again_take_turns() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
-        let owner = session.mutex("name").reentrant();
+        let mut owner = session.mutex("name").reentrant();
         let (guard, theirs) = ours_between(world, "name", owner.lock()).await?;
         let again = soon("it holds already", owner.lock()).await?;
         let key = again.key().to_owned();
@@ -212,7 +212,7 @@ async fn etcdctl_elect_and_an_election_take_turns() -> TestResult {
         let (key, value) = (theirs.line().await?, theirs.line().await?);
         let leader = election.leader().await?.expect("there is one");
         assert_eq!((leader.key(), leader.value()), (key.as_str(), value.as_bytes()));
-        assert!(election.try_campaign("ours").await?.is_none());
+        assert!(election.try_campaign("ours").await.if_free()?.is_none());
         let mut ticket = election.enqueue("ours").await?;
         // ... and another of theirs for ours.
         let mut next = Etcdctl::run(world, &["elect", "name", "next"])?;

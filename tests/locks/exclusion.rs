@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{LIMIT, TestResult, World, on_etcd, short, soon, until};
+use crate::common::{IfFree as _, LIMIT, TestResult, World, on_etcd, short, soon, until};
 use tenure::etcd_client::Client;
 use tenure::{FencingToken, Kind, Session};
 use tokio::task::JoinSet;
@@ -55,7 +55,7 @@ async fn two_mutexes_on_one_session_exclude_each_other() -> TestResult {
         let session = world.session().await?;
         let (one, other) = (session.mutex("name"), session.mutex("name"));
         let guard = one.lock().await?;
-        assert!(other.try_lock().await?.is_none());
+        assert!(other.try_lock().await.if_free()?.is_none());
         let waiting = tokio::spawn(async move { other.lock().await });
         until("the other queues", async || one.queue().await.unwrap().len() == 2).await;
         assert!(!waiting.is_finished());

@@ -204,7 +204,7 @@ async fn kinds_that_pass(look: impl AsyncFn(&Guard)) -> TestResult<Vec<bool>> {
     let session = etcd.session(LONG).await?;
     let rwlock = session.rwlock("rwlock");
     let semaphore = session.semaphore("semaphore", 1);
-    let owner = session.mutex("reentrant").reentrant();
+    let mut owner = session.mutex("reentrant").reentrant();
     let mut passed = Vec::new();
     for (guard, next) in [
         (session.mutex("mutex").lock().await?, session.mutex("mutex").enqueue().await?),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, Progress, TestResult, World, equals, on, on_etcd, soon, until};
+use crate::common::{ByHand, Drops, IfFree as _, Progress, TestResult, World, equals, on, on_etcd, soon, until};
 use tenure::etcd_client::{AlarmAction, AlarmType};
 use tenure::testing::Etcd;
 use tokio::task::JoinSet;
@@ -69,7 +69,7 @@ async fn nothing_stays_of_a_lock_that_was_refused_for_lack_of_space() -> TestRes
         for n in 0..64 {
             let mutex = session.mutex(format!("name/{n}"));
             tasks.spawn(async move {
-                while let Ok(Some(guard)) = mutex.try_lock().await {
+                while let Ok(Some(guard)) = mutex.try_lock().await.if_free() {
                     guard.unlock().await.ok();
                 }
             });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::authentication::session_as;
 use crate::common::enable_auth;
-use crate::common::{LONG, TestResult, World, disable_auth, equals, on, on_etcd, soon};
+use crate::common::{IfFree as _, LONG, TestResult, World, disable_auth, equals, on, on_etcd, soon};
 use futures_util::future::{join_all, try_join_all};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Error, Guard, Session};
@@ -71,7 +71,7 @@ async fn a_name_that_is_taken_fails_no_other_try() -> TestResult {
     on_etcd(async |world: &World| {
         let _taken = world.session().await?.mutex("ours/010").lock().await?;
         let session = world.session().await?;
-        let tried = try_join_all(names(20).map(async |name| session.mutex(name).try_lock().await)).await?;
+        let tried = try_join_all(names(20).map(async |name| session.mutex(name).try_lock().await.if_free())).await?;
         let failed: Vec<_> = (0..20).filter(|n| tried[*n].is_none()).collect();
         assert_eq!(failed, [10]);
         assert_eq!(world.keys("ours/010/").await.len(), 1);
@@ -166,8 +166,8 @@ async fn free_names_are_all_locked_in_two_round_trips() -> TestResult {
             let asked = Instant::now();
             let guards = match call {
                 "lock_all" => Some(session.lock_all(names(count)).await?),
-                "try_lock_all" => session.try_lock_all(names(count)).await?,
-                _ => session.try_lock_all_for(names(count), LONG).await?,
+                "try_lock_all" => session.try_lock_all(names(count)).await.if_free()?,
+                _ => session.try_lock_all_for(names(count), LONG).await.if_free()?,
             };
             assert_eq!(asked.elapsed(), 2 * ROUND_TRIP, "{call} of {count}");
             guards.expect("they are free").unlock().await?;
@@ -200,10 +200,10 @@ async fn a_try_of_a_name_that_is_taken_costs_free_names_no_round_trip() -> TestR
     let session = far_session(&etcd).await?;
     let taken = session.mutex("taken");
     let asked = Instant::now();
-    let tries = try_join_all(["free/1", "free/2"].map(async |name| session.mutex(name).try_lock().await));
+    let tries = try_join_all(["free/1", "free/2"].map(async |name| session.mutex(name).try_lock().await.if_free()));
     let (locked, refused, tried) = tokio::join!(lock_each(&session, names(20)), taken.try_lock(), tries);
     assert_eq!(asked.elapsed(), ROUND_TRIP);
-    assert!(refused?.is_none() && tried?.iter().all(Option::is_some));
+    assert!(refused.if_free()?.is_none() && tried?.iter().all(Option::is_some));
     unlock_each(locked).await
 }
 
@@ -219,8 +219,8 @@ async fn one_of_several_calls_that_try_the_same_names_gets_them() -> TestResult 
             let tries = sessions.iter().enumerate().map(async |(own, session)| {
                 let names = names(shared).chain([format!("first/{own}")]);
                 match round % 2 {
-                    0 => session.try_lock_all(names).await,
-                    _ => session.try_lock_all_for(names, Duration::ZERO).await,
+                    0 => session.try_lock_all(names).await.if_free(),
+                    _ => session.try_lock_all_for(names, Duration::ZERO).await.if_free(),
                 }
             });
             let winners = try_join_all(tries).await?.into_iter().flatten().count();
@@ -238,10 +238,10 @@ async fn free_names_are_locked_although_one_transaction_cannot_do_it() -> TestRe
         let (ours, theirs) = (world.session().await?, world.session().await?);
         let _below = theirs.mutex("ours/002/below").lock().await?;
         for count in [4, 20] {
-            ours.try_lock_all(names(count)).await?.expect("they are free").unlock().await?;
+            ours.try_lock_all(names(count)).await?.unlock().await?;
         }
         let _permit = theirs.semaphore("ours/001", 2).acquire().await?;
-        let refused = ours.try_lock_all(names(4)).await;
+        let refused = ours.try_lock_all(names(4)).await.if_free();
         assert!(matches!(refused, Err(Error::KindMismatch { .. })), "{refused:?}");
         Ok(())
     })

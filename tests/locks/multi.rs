@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    ByHand, DropFlag, Drops, LONG, Progress, TestResult, World, endless, equals, on_etcd, soon, until,
+    ByHand, DropFlag, Drops, IfFree as _, LONG, Progress, TestResult, World, endless, equals, on_etcd, soon, until,
 };
 use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
@@ -35,13 +35,13 @@ async fn all_are_locked_once_in_the_order_of_their_names() -> TestResult {
         assert_eq!(guards.deadline(), guards.guards()[0].deadline());
         guards.verify().await?;
         for name in ["a", "b", "c/d"] {
-            assert!(session.mutex(name).try_lock().await?.is_none(), "{name} is free");
+            assert!(session.mutex(name).try_lock().await.if_free()?.is_none(), "{name} is free");
         }
         let lost = guards.lost();
         guards.unlock().await?;
         assert_eq!(soon("`lost` fires", lost).await, Loss::Released);
         for name in ["a", "b", "c/d"] {
-            session.mutex(name).try_lock().await?.expect("it is free").unlock().await?;
+            session.mutex(name).try_lock().await?.unlock().await?;
         }
         Ok(())
     })
@@ -85,20 +85,20 @@ async fn a_try_that_fails_gives_all_back() -> TestResult {
         let (one, other) = (world.session().await?, world.session().await?);
         let guard = other.mutex("b").lock().await?;
         for _ in 0..3 {
-            assert!(one.try_lock_all(["a", "b", "c"]).await?.is_none());
+            assert!(one.try_lock_all(["a", "b", "c"]).await.if_free()?.is_none());
             equals("keys", 0, async || world.keys("a/").await.len()).await;
             equals("keys", 0, async || world.keys("c/").await.len()).await;
-            assert!(one.try_lock_all_for(["a", "b", "c"], Duration::from_millis(20)).await?.is_none());
+            assert!(one.try_lock_all_for(["a", "b", "c"], Duration::from_millis(20)).await.if_free()?.is_none());
             equals("keys", 0, async || world.keys("a/").await.len()).await;
             equals("keys", 1, async || world.keys("b/").await.len()).await;
             equals("keys", 0, async || world.keys("c/").await.len()).await;
         }
         guard.unlock().await?;
-        let guards = one.try_lock_all(["c", "b", "a"]).await?.expect("all are free");
+        let guards = one.try_lock_all(["c", "b", "a"]).await?;
         assert_eq!(names(&guards), ["a", "b", "c"]);
         guards.unlock().await?;
         // Nothing to wait for is no waiting.
-        one.try_lock_all_for(["a", "b"], Duration::ZERO).await?.expect("all are free").unlock().await?;
+        one.try_lock_all_for(["a", "b"], Duration::ZERO).await?.unlock().await?;
         Ok(())
     })
     .await
@@ -114,7 +114,7 @@ async fn the_limit_is_one_for_all() -> TestResult {
         let begun = Instant::now();
         let waiting = {
             let one = one.clone();
-            tokio::spawn(async move { (one.try_lock_all_for(["a", "b"], limit).await, Instant::now()) })
+            tokio::spawn(async move { (one.try_lock_all_for(["a", "b"], limit).await.if_free(), Instant::now()) })
         };
         until("it queues", async || other.mutex("a").queue().await.unwrap().len() == 2).await;
         // Most of the limit goes by at the first.
@@ -126,7 +126,7 @@ async fn the_limit_is_one_for_all() -> TestResult {
         assert!(ended - begun < limit * 7 / 4, "as late as with a limit for each: {:?}", ended - begun);
         equals("keys", 0, async || world.keys("a/").await.len()).await;
         // And in time it gets all.
-        let waiting = tokio::spawn(async move { one.try_lock_all_for(["a", "b"], LONG).await });
+        let waiting = tokio::spawn(async move { one.try_lock_all_for(["a", "b"], LONG).await.if_free() });
         until("it queues", async || other.mutex("b").queue().await.unwrap().len() == 2).await;
         last.unlock().await?;
         soon("it holds", waiting).await??.expect("their turn has come").unlock().await?;
@@ -238,7 +238,7 @@ async fn one_that_is_lost_while_another_is_waited_for_is_locked_anew() -> TestRe
             tokio::spawn(async move { one.lock_all(["a", "b"]).await })
         };
         until("it queues", async || other.mutex("b").queue().await.unwrap().len() == 2).await;
-        let trying = tokio::spawn(async move { one.try_lock_all_for(["aa", "b"], LONG).await });
+        let trying = tokio::spawn(async move { one.try_lock_all_for(["aa", "b"], LONG).await.if_free() });
         until("it queues", async || other.mutex("b").queue().await.unwrap().len() == 3).await;
         let before = other.mutex("a").queue().await?;
         for name in ["a/", "aa/"] {
@@ -305,8 +305,8 @@ async fn dropped_at_any_moment_it_leaves_nothing() -> TestResult {
             let acquire = async |session: &Session, way: usize| -> tenure::Result<Option<MultiGuard>> {
                 match way {
                     0 => session.lock_all(["a", "b"]).await.map(Some),
-                    1 => session.try_lock_all(["a", "b"]).await,
-                    _ => session.try_lock_all_for(["a", "b"], LONG).await,
+                    1 => session.try_lock_all(["a", "b"]).await.if_free(),
+                    _ => session.try_lock_all_for(["a", "b"], LONG).await.if_free(),
                 }
             };
             for (way, drops) in [0, 1, 2].into_iter().flat_map(|way| [(way, Drops::AtOnce), (way, Drops::OnceWoken)]) {

@@ -1,7 +1,7 @@
 //! Only keys directly below a name belong to its queue, whoever wrote them.
 
 use crate::common::log::Log;
-use crate::common::{TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{IfFree as _, TestResult, World, equals, on_etcd, soon, until};
 use tenure::Session;
 use tenure::etcd_client::{DeleteOptions, PutOptions};
 use tokio_stream::StreamExt as _;
@@ -18,14 +18,14 @@ async fn a_name_and_a_name_below_it_never_meet() -> TestResult {
                 guards.push(soon("nobody is in the way", session.mutex(name).lock()).await?);
             }
             for name in names {
-                assert!(other.mutex(name).try_lock().await?.is_none());
+                assert!(other.mutex(name).try_lock().await.if_free()?.is_none());
                 assert_eq!(one.mutex(name).queue().await?.len(), 1);
             }
             for guard in guards.into_iter().rev() {
                 guard.unlock().await?;
             }
             for name in names.into_iter().rev() {
-                let guard = session.mutex(name).try_lock().await?;
+                let guard = session.mutex(name).try_lock().await.if_free()?;
                 guard.expect("nobody is in the way").unlock().await?;
             }
         }
@@ -46,15 +46,15 @@ async fn a_foreign_key_deeper_down_blocks_nobody() -> TestResult {
         }
         for session in [&one, &other] {
             soon("it is free", session.mutex("a").lock()).await?.unlock().await?;
-            session.mutex("a").try_lock().await?.expect("it is free").unlock().await?;
+            session.mutex("a").try_lock().await?.unlock().await?;
         }
         let guard = one.mutex("a").lock().await?;
-        assert!(other.mutex("a").try_lock().await?.is_none());
+        assert!(other.mutex("a").try_lock().await.if_free()?.is_none());
         let mut ticket = other.mutex("a").enqueue().await?;
         // One that comes while somebody waits.
         world.client().put("a/b/c", "", None).await?;
         assert_eq!(ticket.position().await?, 1);
-        assert!(other.mutex("a").try_lock_for(std::time::Duration::ZERO).await?.is_none());
+        assert!(other.mutex("a").try_lock_for(std::time::Duration::ZERO).await.if_free()?.is_none());
         guard.unlock().await?;
         soon("it is its turn", ticket.granted()).await?.unlock().await?;
         for key in nested.iter().map(String::as_str).chain(["a/b/c"]) {
@@ -75,7 +75,7 @@ async fn a_key_of_gos_layout_stands_in_the_same_queue() -> TestResult {
         let put = async || world.client().put(gos.as_str(), "", Some(PutOptions::new().with_lease(lease))).await;
 
         put().await?;
-        assert!(session.mutex("a").try_lock().await?.is_none());
+        assert!(session.mutex("a").try_lock().await.if_free()?.is_none());
         let mut ticket = session.mutex("a").enqueue().await?;
         let queue = session.mutex("a").queue().await?;
         assert_eq!((queue[0].key(), queue[0].lease()), (gos.as_str(), lease));
@@ -107,7 +107,10 @@ async fn namespaces_keep_apart() -> TestResult {
         let rooted = open("/prod/").await?;
         let guard = rooted.mutex("a").lock().await?;
         assert_eq!((guard.key().starts_with("/prod/a/"), guard.name()), (true, "a"));
-        assert!(open("").await?.mutex("/prod/a").try_lock().await?.is_none(), "the same lock by its full name");
+        assert!(
+            open("").await?.mutex("/prod/a").try_lock().await.if_free()?.is_none(),
+            "the same lock by its full name"
+        );
         guard.unlock().await?;
         drop(rooted);
 
@@ -116,7 +119,7 @@ async fn namespaces_keep_apart() -> TestResult {
         assert!(guards[1].key().starts_with("prod/a/"), "{}", guards[1].key());
         assert!(guards[2].key().starts_with("test/eu/a/"), "{}", guards[2].key());
         assert_eq!(guards[2].name(), "a");
-        assert!(none.mutex("prod/a").try_lock().await?.is_none(), "the same lock by its full name");
+        assert!(none.mutex("prod/a").try_lock().await.if_free()?.is_none(), "the same lock by its full name");
         assert_eq!(world.keys("prod/").await.len(), 2, "a place and a session key");
         for guard in guards {
             guard.unlock().await?;

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
+use crate::common::{
+    ByHand, Drops, IfFree as _, LONG, Progress, TestResult, World, equals, on_both, on_etcd, soon, until,
+};
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
@@ -29,7 +31,7 @@ async fn each_number_is_given_once_and_waiters_are_served_in_order() -> TestResu
         let (ours, theirs) = (world.session().await?.numbers("gpu", 8), world.session().await?.numbers("gpu", 8));
         let mut held = try_join_all([&ours, &theirs].repeat(4).into_iter().map(NumberPool::take)).await?;
         assert_eq!(held.iter().map(Number::get).collect::<BTreeSet<_>>(), (0..8).collect());
-        assert_eq!(ours.try_with(async |_| ()).await?, None);
+        assert_eq!(ours.try_with(async |_| ()).await.if_free()?, None);
 
         let first = taking(&ours);
         equals("keys", 9, async || world.keys("gpu/").await.len()).await;
@@ -39,12 +41,12 @@ async fn each_number_is_given_once_and_waiters_are_served_in_order() -> TestResu
         let freed = number.get();
         for waiter in [first, second] {
             number.unlock().await?;
-            assert!(ours.try_take().await?.is_none(), "it has passed a waiter");
+            assert!(ours.try_take().await.if_free()?.is_none(), "it has passed a waiter");
             number = soon("its turn", waiter).await??;
             assert_eq!(number.get(), freed);
         }
         number.unlock().await?;
-        assert_eq!(ours.try_with_for(Duration::ZERO, async |number| number.get()).await?, Some(freed));
+        assert_eq!(ours.try_with_for(Duration::ZERO, async |number| number.get()).await.if_free()?, Some(freed));
         Ok(())
     })
     .await
@@ -140,7 +142,7 @@ async fn a_limit_is_kept_and_a_wait_survives_an_outage() -> TestResult {
     let session = etcd.session(10 * SECOND).await?;
     let pool = session.numbers("id", 1);
     let (held, begun) = (pool.take().await?, Instant::now());
-    assert!(pool.try_take_for(3 * SECOND).await?.is_none());
+    assert!(pool.try_take_for(3 * SECOND).await.if_free()?.is_none());
     let earlier = taking(&pool);
     sleep(SECOND).await;
     etcd.freeze();
@@ -191,7 +193,7 @@ async fn a_lock_with_another_spelling_of_a_number_does_not_take_it() -> TestResu
     on_both(async |world: &World| {
         let session = world.session().await?;
         let _others = [session.mutex("pool/00").lock().await?, session.mutex("pool/+0").lock().await?];
-        assert_eq!(session.numbers("pool", 1).try_with(async |number| number.get()).await?, Some(0));
+        assert_eq!(session.numbers("pool", 1).try_with(async |number| number.get()).await.if_free()?, Some(0));
         assert_eq!(session.partitions("pool", 1).assignment().await?[0].token(), None);
         Ok(session.close().await?)
     })

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use crate::common::{LONG, TestResult, World, equals, on_etcd, sessions, soon, until};
+use crate::common::{IfFree as _, LONG, TestResult, World, equals, on_etcd, sessions, soon, until};
 use tenure::etcd_client::{Client, ResignOptions};
 use tenure::{Election, Guard, Leadership, Loss, Role, Session};
 use tokio::sync::watch;
@@ -160,7 +160,7 @@ impl Node {
         let mut locking = JoinSet::new();
         for shard in shards {
             let mutex = self.session.mutex(format!("/cluster/shards/{shard}"));
-            locking.spawn(async move { (shard, mutex.try_lock().await) });
+            locking.spawn(async move { (shard, mutex.try_lock().await.if_free()) });
         }
         while let Some(locked) = locking.join_next().await {
             let (shard, guard) = locked?;
@@ -272,14 +272,14 @@ async fn a_restarted_process_ends_the_hold_that_it_had() -> TestResult {
 
         let session = open(world.client()).await?;
         let mutex = session.mutex("jobs/reindex");
-        assert!(mutex.try_lock().await?.is_none(), "the lease has not expired");
+        assert!(mutex.try_lock().await.if_free()?.is_none(), "the lease has not expired");
         let queue = mutex.queue().await?;
         let is_former =
             |one: &&tenure::Waiter| one.identity() == session.identity() && one.lease() != session.lease_id();
         let former = queue.iter().find(is_former).expect("it is in the queue");
         assert_eq!(former.lease(), lease);
         assert!(mutex.force_release(former.token()).await?);
-        mutex.try_lock().await?.expect("it is free").unlock().await?;
+        mutex.try_lock().await?.unlock().await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
     })

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::common::{ByHand, Drops, LONG, Progress, TestResult, World, equals, on, on_etcd, soon, until};
+use crate::common::{ByHand, Drops, IfFree as _, LONG, Progress, TestResult, World, equals, on, on_etcd, soon, until};
 use tenure::testing::Etcd;
 use tenure::{Mutex, Observation};
 use tokio_stream::StreamExt;
@@ -168,7 +168,7 @@ async fn a_wait_that_ends_in_an_outage_returns_at_once_and_cleans_up_later() -> 
         let mutex = session.mutex("q");
         let waiting = {
             let mutex = mutex.clone();
-            tokio::spawn(async move { mutex.try_lock_for(Duration::from_secs(1)).await })
+            tokio::spawn(async move { mutex.try_lock_for(Duration::from_secs(1)).await.if_free() })
         };
         // One for each session, one for the holder's key, and two for whoever waits: it has heard that it must wait.
         equals("watches", 5.0, async || world.watches().await).await;
@@ -303,7 +303,7 @@ async fn a_session_that_waited_often_watches_nothing_but_its_session_key() -> Te
         for round in 0..50 {
             let name = format!("q{round}");
             let guard = other.mutex(&name).lock().await?;
-            assert!(session.mutex(&name).try_lock_for(Duration::from_millis(1)).await?.is_none());
+            assert!(session.mutex(&name).try_lock_for(Duration::from_millis(1)).await.if_free()?.is_none());
             guard.unlock().await?;
         }
         equals("watches", 2.0, async || world.watches().await).await;

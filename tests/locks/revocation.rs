@@ -411,7 +411,7 @@ async fn etcdctl_s_hold_can_be_ended_by_force_and_is_asked_in_vain() -> TestResu
         let asked = election.request_revocation("please").await?;
         assert_eq!((asked[0].identity(), asked[0].token()), (&*format!("{lease:x}"), leader.token()));
         assert!(election.force_release(leader.token()).await?);
-        election.try_campaign("ours").await?.expect("it is free").resign().await?;
+        election.try_campaign("ours").await?.resign().await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
     })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, holds, on_etcd, sessions, shared, soon, until, waits};
+use crate::common::{IfFree as _, LONG, TestResult, World, holds, on_etcd, sessions, shared, soon, until, waits};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Loss, RwLock, Waiter};
@@ -113,7 +113,7 @@ async fn a_reader_behind_a_waiting_writer_waits() -> TestResult {
             let mut behind = three.rwlock("name").enqueue_read().await?;
             waits(&mut writer).await;
             waits(&mut behind).await;
-            assert!(three.rwlock("name").try_read().await?.is_none());
+            assert!(three.rwlock("name").try_read().await.if_free()?.is_none());
             reading.unlock().await?;
             let writing = holds(&mut writer).await?;
             waits(&mut behind).await;
@@ -205,30 +205,30 @@ async fn a_try_succeeds_beside_readers_and_fails_beside_a_writer() -> TestResult
     on_etcd(async |world: &World| {
         for [one, two, _] in [sessions(world).await?, shared(world).await?] {
             let (ours, theirs) = (one.rwlock("name"), two.rwlock("name"));
-            let reading = theirs.try_read().await?.expect("nobody is there");
+            let reading = theirs.try_read().await?;
             // More than once: a handle that met somebody asks in another way.
             for _ in 0..3 {
-                ours.try_read().await?.expect("readers alone are there").unlock().await?;
+                ours.try_read().await?.unlock().await?;
                 let before = world.revision().await;
-                assert!(ours.try_write().await?.is_none());
+                assert!(ours.try_write().await.if_free()?.is_none());
                 assert_eq!(world.revision().await, before, "a failed try has written");
-                assert!(ours.try_write_for(Duration::from_millis(1)).await?.is_none());
+                assert!(ours.try_write_for(Duration::from_millis(1)).await.if_free()?.is_none());
                 until("the place is given up", async || ours.queue().await.unwrap().len() == 1).await;
-                ours.try_read_for(Duration::ZERO).await?.expect("it is free for readers").unlock().await?;
+                ours.try_read_for(Duration::ZERO).await?.unlock().await?;
             }
             reading.unlock().await?;
 
-            let writing = theirs.try_write_for(Duration::ZERO).await?.expect("nobody is there");
+            let writing = theirs.try_write_for(Duration::ZERO).await?;
             for _ in 0..3 {
                 let before = world.revision().await;
-                assert!(ours.try_read().await?.is_none());
-                assert!(ours.try_write().await?.is_none());
+                assert!(ours.try_read().await.if_free()?.is_none());
+                assert!(ours.try_write().await.if_free()?.is_none());
                 assert_eq!(world.revision().await, before, "a failed try has written");
-                assert!(ours.try_read_for(Duration::from_millis(1)).await?.is_none());
+                assert!(ours.try_read_for(Duration::from_millis(1)).await.if_free()?.is_none());
                 until("the place is given up", async || ours.queue().await.unwrap().len() == 1).await;
             }
             writing.unlock().await?;
-            ours.try_write().await?.expect("nobody is there").unlock().await?;
+            ours.try_write().await?.unlock().await?;
         }
         Ok(())
     })
@@ -244,14 +244,14 @@ async fn a_try_for_a_while_waits_for_its_turn() -> TestResult {
         let writing = theirs.write().await?;
         let reader = tokio::spawn({
             let ours = ours.clone();
-            async move { ours.try_read_for(LONG).await }
+            async move { ours.try_read_for(LONG).await.if_free() }
         });
         until("it queues", async || ours.queue().await.unwrap().len() == 2).await;
         writing.unlock().await?;
         let reading = soon("it reads", reader).await??.expect("its turn has come");
         let writer = tokio::spawn({
             let theirs = theirs.clone();
-            async move { theirs.try_write_for(LONG).await }
+            async move { theirs.try_write_for(LONG).await.if_free() }
         });
         until("it queues", async || ours.queue().await.unwrap().len() == 2).await;
         reading.unlock().await?;
@@ -299,8 +299,8 @@ async fn mutexes_and_go_s_clients_count_as_writers() -> TestResult {
             let go = put_as_go_does(world, "name").await?;
             let mut reader = three.rwlock("name").enqueue_read().await?;
             let mut writer = one.rwlock("name").enqueue_write().await?;
-            assert!(two.mutex("name").try_lock().await?.is_none());
-            assert!(two.rwlock("name").try_read().await?.is_none());
+            assert!(two.mutex("name").try_lock().await.if_free()?.is_none());
+            assert!(two.rwlock("name").try_read().await.if_free()?.is_none());
             assert_eq!(one.mutex("name").queue().await?.len(), 5);
             waits(&mut mutex).await;
             reading.unlock().await?;
@@ -333,10 +333,10 @@ async fn keys_deeper_down_block_nobody() -> TestResult {
         let lock = session.rwlock("a");
         for _ in 0..2 {
             soon("it is free", lock.write()).await?.unlock().await?;
-            lock.try_write().await?.expect("it is free").unlock().await?;
+            lock.try_write().await?.unlock().await?;
             let reading = soon("it is free", lock.read()).await?;
-            lock.try_read().await?.expect("it is free for readers").unlock().await?;
-            assert!(lock.try_write().await?.is_none());
+            lock.try_read().await?.unlock().await?;
+            assert!(lock.try_write().await.if_free()?.is_none());
             let mut writer = lock.enqueue_write().await?;
             let mut behind = lock.enqueue_read().await?;
             waits(&mut behind).await;

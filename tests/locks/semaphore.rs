@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, equals, holds, on_etcd, sessions, shared, short, soon, until, waits};
+use crate::common::{
+    IfFree as _, LONG, TestResult, World, equals, holds, on_etcd, sessions, shared, short, soon, until, waits,
+};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Kind, Loss, Semaphore, Session, Waiter};
@@ -102,7 +104,7 @@ async fn a_big_request_is_not_passed_by_small_ones() -> TestResult {
             // One is free, and it is not theirs.
             waits(&mut big).await;
             waits(&mut small).await;
-            assert!(semaphore(&one).try_acquire().await?.is_none());
+            assert!(semaphore(&one).try_acquire().await.if_free()?.is_none());
             first.unlock().await?;
             waits(&mut big).await;
             waits(&mut small).await;
@@ -159,23 +161,23 @@ async fn a_try_takes_what_is_there_or_nothing() -> TestResult {
     on_etcd(async |world: &World| {
         let [one, two, _] = sessions(world).await?;
         let (ours, theirs) = (one.semaphore("name", 3), two.semaphore("name", 3));
-        let guard = theirs.try_acquire_many(2).await?.expect("nobody is there");
+        let guard = theirs.try_acquire_many(2).await?;
         // More than once: a handle that met somebody asks in another way.
         for _ in 0..3 {
-            ours.try_acquire().await?.expect("one is left").unlock().await?;
+            ours.try_acquire().await?.unlock().await?;
             let before = world.revision().await;
-            assert!(ours.try_acquire_many(2).await?.is_none());
+            assert!(ours.try_acquire_many(2).await.if_free()?.is_none());
             assert_eq!(world.revision().await, before, "a failed try has written");
-            assert!(ours.try_acquire_many_for(3, Duration::from_millis(1)).await?.is_none());
+            assert!(ours.try_acquire_many_for(3, Duration::from_millis(1)).await.if_free()?.is_none());
             until("the place is given up", async || ours.queue().await.unwrap().len() == 1).await;
-            ours.try_acquire_for(Duration::ZERO).await?.expect("one is left").unlock().await?;
+            ours.try_acquire_for(Duration::ZERO).await?.unlock().await?;
         }
         let waiting = tokio::spawn({
             let ours = ours.clone();
-            async move { ours.try_acquire_many_for(3, LONG).await }
+            async move { ours.try_acquire_many_for(3, LONG).await.if_free() }
         });
         until("it queues", async || ours.queue().await.unwrap().len() == 2).await;
-        assert!(theirs.try_acquire().await?.is_none(), "it has passed one who waits");
+        assert!(theirs.try_acquire().await.if_free()?.is_none(), "it has passed one who waits");
         guard.unlock().await?;
         soon("it holds", waiting).await??.expect("its turn has come").unlock().await?;
         Ok(())
@@ -289,7 +291,7 @@ async fn a_name_in_use_by_another_kind_is_refused() -> TestResult {
         }
         // Nobody uses it: it is free for any kind.
         semaphore.acquire().await?.unlock().await?;
-        mutex.try_lock().await?.expect("it is free").unlock().await?;
+        mutex.try_lock().await?.unlock().await?;
         Ok(())
     })
     .await
@@ -366,7 +368,7 @@ async fn a_key_of_another_make_counts_as_all_permits() -> TestResult {
             world.client().put(format!("name/{lease:x}"), value, Some(options)).await?;
             let mut behind = semaphore.enqueue().await?;
             waits(&mut behind).await;
-            assert!(semaphore.try_acquire().await?.is_none());
+            assert!(semaphore.try_acquire().await.if_free()?.is_none());
             before.unlock().await?;
             waits(&mut behind).await;
             world.client().lease_revoke(lease).await?;
@@ -387,8 +389,8 @@ async fn keys_deeper_down_block_nobody() -> TestResult {
         }
         let semaphore = session.semaphore("a", 2);
         let one = soon("it is free", semaphore.acquire()).await?;
-        let other = semaphore.try_acquire().await?.expect("one is left");
-        assert!(semaphore.try_acquire().await?.is_none());
+        let other = semaphore.try_acquire().await?;
+        assert!(semaphore.try_acquire().await.if_free()?.is_none());
         let mut behind = semaphore.enqueue_many(2).await?;
         waits(&mut behind).await;
         one.unlock().await?;
@@ -473,7 +475,7 @@ async fn the_largest_semaphore_has_no_permit_too_many() -> TestResult {
         for (held, asked) in [(u32::MAX, u32::MAX), (u32::MAX, 1), (1 << 31, 1 << 31)] {
             let guard = one.semaphore("name", u32::MAX).acquire_many(held).await?;
             let semaphore = other.semaphore("name", u32::MAX);
-            assert!(semaphore.try_acquire_many(asked).await?.is_none(), "{asked} beside {held}");
+            assert!(semaphore.try_acquire_many(asked).await.if_free()?.is_none(), "{asked} beside {held}");
             let mut next = semaphore.enqueue_many(asked).await?;
             waits(&mut next).await;
             assert_eq!(Waiter::holders(&semaphore.queue().await?).len(), 1);
@@ -482,7 +484,7 @@ async fn the_largest_semaphore_has_no_permit_too_many() -> TestResult {
         }
         let semaphore = one.semaphore("name", u32::MAX);
         let _most = semaphore.acquire_many(u32::MAX - 1).await?;
-        assert!(semaphore.try_acquire().await?.is_some(), "the last permit is free");
+        assert!(semaphore.try_acquire().await.if_free()?.is_some(), "the last permit is free");
         Ok(())
     })
     .await

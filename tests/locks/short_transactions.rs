@@ -53,7 +53,7 @@ async fn a_leader_lists_and_passes_over_more_candidates_than_fit_into_a_transact
 async fn every_kind_of_hold_works_with_three_operations() -> TestResult {
     on_strict_etcd(async |world: &World| {
         let session = world.session().await?;
-        session.mutex("mutex").try_lock().await?.expect("it is free").unlock().await?;
+        session.mutex("mutex").try_lock().await?.unlock().await?;
         session.numbers("numbers", 10).take().await?.unlock().await?;
         session.register("registered", "").await?.withdraw().await?;
         session.group("group").join("").await?.leave().await?;

@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::common::{self, ByHand, LIMIT, Progress, TestResult, World, equals, on_etcd, until};
+use crate::common::{self, ByHand, IfFree as _, LIMIT, Progress, TestResult, World, equals, on_etcd, until};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
@@ -230,7 +230,7 @@ async fn what_goes_well_warns_of_nothing() -> TestResult {
         let session = session(world).await?;
         let mutex = session.mutex("name");
         let guard = mutex.lock().await?;
-        assert!(mutex.try_lock().await?.is_none());
+        assert!(mutex.try_lock().await.if_free()?.is_none());
         let mut waiting = mutex.enqueue().await?;
         drop(mutex.enqueue().await?);
         guard.unlock().await?;

@@ -4,7 +4,7 @@
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use crate::common::{self, TestResult, World, equals, on_etcd};
+use crate::common::{self, IfFree as _, TestResult, World, equals, on_etcd};
 use tenure::Error;
 use tenure::testing::FakeEtcd;
 
@@ -16,13 +16,13 @@ async fn a_failed_try_writes_nothing() -> TestResult {
         let before = world.revision().await;
         let mutex = trying.mutex("name");
         for attempt in ["a fresh handle", "one that has seen others", "again"] {
-            assert!(mutex.try_lock().await?.is_none());
+            assert!(mutex.try_lock().await.if_free()?.is_none());
             assert_eq!(world.revision().await, before, "{attempt} wrote something");
         }
-        assert!(holding.mutex("name").try_lock().await?.is_none(), "on the holder's session");
+        assert!(holding.mutex("name").try_lock().await.if_free()?.is_none(), "on the holder's session");
         assert_eq!(world.revision().await, before);
         guard.unlock().await?;
-        let guard = mutex.try_lock().await?.expect("it is free");
+        let guard = mutex.try_lock().await?;
         guard.unlock().await?;
         Ok(())
     })
@@ -39,18 +39,18 @@ async fn a_failed_try_among_nested_keys_writes_nothing() -> TestResult {
             world.client().put(key.as_str(), "", None).await?;
         }
         let mutex = trying.mutex("name");
-        let guard = mutex.try_lock().await?.expect("nested keys block nobody");
+        let guard = mutex.try_lock().await?;
         guard.unlock().await?;
 
         let guard = holding.mutex("name").lock().await?;
         let before = world.revision().await;
         for _ in 0..3 {
-            assert!(mutex.try_lock().await?.is_none());
-            assert!(trying.mutex("name").try_lock().await?.is_none());
+            assert!(mutex.try_lock().await.if_free()?.is_none());
+            assert!(trying.mutex("name").try_lock().await.if_free()?.is_none());
             assert_eq!(world.revision().await, before);
         }
         guard.unlock().await?;
-        let guard = mutex.try_lock().await?.expect("nested keys block nobody");
+        let guard = mutex.try_lock().await?;
         guard.unlock().await?;
         for key in nested {
             world.client().delete(key, None).await?;
@@ -65,13 +65,13 @@ async fn a_failed_try_among_nested_keys_writes_nothing() -> TestResult {
 async fn a_try_for_a_while_gives_its_place_up() -> TestResult {
     on_etcd(async |world: &World| {
         let (one, other) = (world.session().await?, world.session().await?);
-        let guard = one.mutex("name").try_lock_for(Duration::ZERO).await?.expect("it is free");
-        assert!(other.mutex("name").try_lock_for(Duration::ZERO).await?.is_none());
-        assert!(other.mutex("name").try_lock_for(Duration::from_millis(50)).await?.is_none());
+        let guard = one.mutex("name").try_lock_for(Duration::ZERO).await?;
+        assert!(other.mutex("name").try_lock_for(Duration::ZERO).await.if_free()?.is_none());
+        assert!(other.mutex("name").try_lock_for(Duration::from_millis(50)).await.if_free()?.is_none());
         equals("keys", vec![guard.key().to_owned()], async || world.keys("name/").await).await;
 
         let mutex = other.mutex("name");
-        let waiting = tokio::spawn(async move { mutex.try_lock_for(common::LIMIT).await });
+        let waiting = tokio::spawn(async move { mutex.try_lock_for(common::LIMIT).await.if_free() });
         common::until("it queues", async || one.mutex("name").queue().await.unwrap().len() == 2).await;
         guard.unlock().await?;
         let guard = waiting.await??.expect("its turn came in time");
@@ -106,7 +106,7 @@ async fn a_try_for_a_while_that_loses_its_turn_queues_again() -> TestResult {
         let next = common::soon("the other lock is granted", next).await??;
         world.client().delete(next.key(), None).await?;
         common::soon("the last deletion is heard of", next.lost()).await;
-        let guard = common::soon("it queues again", waiting).await?.expect("it is free, and there is time");
+        let guard = common::soon("it queues again", waiting).await?;
         assert_ne!(guard.key(), own);
         guard.unlock().await?;
         Ok(())
@@ -121,7 +121,7 @@ async fn a_free_lock_is_got_within_no_time_beside_nested_keys() -> TestResult {
         let session = world.session().await?;
         let nested = (session.mutex("a/b").enqueue().await?, session.mutex("a/b").enqueue().await?);
         for _ in 0..5 {
-            let guard = session.mutex("a").try_lock_for(Duration::ZERO).await?.expect("it is free");
+            let guard = session.mutex("a").try_lock_for(Duration::ZERO).await?;
             guard.unlock().await?;
         }
         drop(nested);
@@ -162,16 +162,16 @@ async fn a_caller_who_was_turned_away_gets_less() -> TestResult {
     etcd.jitter(Duration::from_millis(5), 1);
     let (rwlock, semaphore) = (ours.rwlock("r"), ours.semaphore("s", 4));
     for _ in 0..10 {
-        assert!(rwlock.try_write_for(limit).await?.is_none());
-        assert!(rwlock.try_read().await?.is_some());
-        assert!(rwlock.try_write_for(limit).await?.is_none());
-        assert!(rwlock.try_read_for(Duration::ZERO).await?.is_some());
-        assert!(semaphore.try_acquire_many_for(4, limit).await?.is_none());
-        assert!(semaphore.try_acquire().await?.is_some());
-        assert!(ours.try_lock_all_for(["x", "y"], limit).await?.is_none());
-        assert!(ours.mutex("x").try_lock().await?.is_some());
-        assert!(ours.try_lock_all(["x", "y"]).await?.is_none());
-        assert!(ours.mutex("x").try_lock().await?.is_some());
+        assert!(rwlock.try_write_for(limit).await.if_free()?.is_none());
+        assert!(rwlock.try_read().await.if_free()?.is_some());
+        assert!(rwlock.try_write_for(limit).await.if_free()?.is_none());
+        assert!(rwlock.try_read_for(Duration::ZERO).await.if_free()?.is_some());
+        assert!(semaphore.try_acquire_many_for(4, limit).await.if_free()?.is_none());
+        assert!(semaphore.try_acquire().await.if_free()?.is_some());
+        assert!(ours.try_lock_all_for(["x", "y"], limit).await.if_free()?.is_none());
+        assert!(ours.mutex("x").try_lock().await.if_free()?.is_some());
+        assert!(ours.try_lock_all(["x", "y"]).await.if_free()?.is_none());
+        assert!(ours.mutex("x").try_lock().await.if_free()?.is_some());
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use tenure::{Kind as Lock, Once};
 use tokio::time::{Instant, sleep};
 
 use crate::calls::{Call, Kind};
-use crate::common::soon;
+use crate::common::{IfFree as _, soon};
 use crate::stage::{Options, Order, ROUND_TRIP, Running, SECOND, Stage, TTL, USUAL, VALUE, in_memory};
 
 fn parts(call: &Call) -> (&'static str, &'static str) {
@@ -37,6 +37,12 @@ async fn settle(stage: &Stage) -> Running {
 async fn answer(stage: &Stage) -> String {
     stage.order(Order::Return);
     format!("{:?}", soon("it returns", stage.start()).await.unwrap().unwrap())
+}
+
+/// Returns whether the call has got what it asked for.
+async fn succeeds(stage: &Stage) -> bool {
+    stage.order(Order::Return);
+    soon("it returns", stage.start()).await.unwrap().if_free().unwrap().is_some()
 }
 
 /// Returns all that was ever written.
@@ -81,13 +87,13 @@ fn a_call_waits_for_a_rival_as_long_as_its_name_says() {
         let _writer = if is_reader { Some(rival.caller.rwlock().write().await.unwrap()) } else { None };
         let _holding = settle(&rival).await;
         let begun = Instant::now();
-        let answer = tokio::time::timeout(2 * limit, answer(&stage)).await.ok();
+        let answer = tokio::time::timeout(2 * limit, succeeds(&stage)).await.ok();
         let expected = match call.name.contains("::try_") {
-            true if call.has_limit() => (Some("None"), 3),
-            true => (Some("None"), 0),
+            true if call.has_limit() => (Some(false), 3),
+            true => (Some(false), 0),
             false => (None, 6),
         };
-        assert_eq!((answer.as_deref(), begun.elapsed().as_secs()), expected);
+        assert_eq!((answer, begun.elapsed().as_secs()), expected);
     });
 }
 
@@ -112,8 +118,10 @@ fn an_owner_enters_again() {
     let exception = |call: &Call| (parts(call).0 != "ReentrantMutex").then_some("it has no owner");
     in_memory(exception, async |call| {
         let stage = Stage::new(call, USUAL).await;
-        let _outer = stage.caller.owner.get_or_init(|| stage.caller.mutex().reentrant()).lock().await.unwrap();
-        assert_ne!(answer(&stage).await, "None");
+        let mut owner = stage.caller.owner();
+        let _outer = owner.lock().await.unwrap();
+        *stage.caller.owner.lock().unwrap() = Some(owner);
+        assert!(succeeds(&stage).await);
     });
 }
 
@@ -124,7 +132,7 @@ fn a_number_comes_from_the_whole_pool_and_after_its_cooldown() {
         let stage = Stage::new(call, Options { count: 2, cooldown: 3 * SECOND, ..USUAL }).await;
         let _other = stage.caller.numbers().take().await.unwrap();
         let begun = Instant::now();
-        assert_ne!(answer(&stage).await, "None");
+        assert!(succeeds(&stage).await);
         assert_eq!(begun.elapsed().as_secs(), 3);
     });
 }

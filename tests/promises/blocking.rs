@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::calls::{Call, Kind};
-use crate::common::{LONG, TestResult, soon, until};
+use crate::common::{IfFree as _, LONG, TestResult, soon, until};
 use crate::stage::{Options, Order, Run, Running, SECOND, Stage, USUAL, on_workers};
 use crate::working::{without_ending, without_moves, without_work};
 
@@ -207,9 +207,9 @@ async fn a_waiter_that_gives_up_and_blocks_leaves_the_queue() -> TestResult {
         let (_blocked, unblocked) = mpsc::channel::<()>();
         tokio::spawn(async move {
             let has_answer = if is_candidate {
-                ours.election("name").try_campaign_for("", SECOND / 2).await.is_ok()
+                ours.election("name").try_campaign_for("", SECOND / 2).await.if_free().is_ok()
             } else {
-                ours.mutex("name").try_lock_for(SECOND / 2).await.is_ok()
+                ours.mutex("name").try_lock_for(SECOND / 2).await.if_free().is_ok()
             };
             let _ = gave_up.send(has_answer);
             let _ = unblocked.recv();

@@ -174,9 +174,9 @@ async fn several_locks_that_come_too_late_are_not_blamed_on_etcd() -> TestResult
     };
     let (locked, released) = tokio::join!(ours.try_lock_all_for(&names, SECOND), release);
     released?;
-    assert!(locked?.is_none());
+    assert!(matches!(locked, Err(Error::NotFree { name, .. }) if name == names[0]));
 
-    // All are free, so `None` would be false.
+    // All are free, so `NotFree` would be false.
     sleep(SECOND).await;
     etcd.latency(SECOND / 5);
     let error = ours.try_lock_all_for(&names, SECOND).await.expect_err("they take three round trips");

@@ -185,7 +185,7 @@ impl Stage {
         let caller = Caller {
             election: session.election(&name).grace(options.grace).min_term(SECOND).priority(options.priority),
             name,
-            owner: OnceLock::new(),
+            owner: Default::default(),
             victim: OnceLock::new(),
             session,
             options,
@@ -286,8 +286,8 @@ pub(crate) struct Caller {
     pub(crate) session: Session,
     pub(crate) election: Election,
     pub(crate) shutdown: CancellationToken,
-    /// Without it, each call is another owner of the re-entrant mutex.
-    pub(crate) owner: OnceLock<ReentrantMutex>,
+    /// The owner of the re-entrant mutex for the next call. Without it, each call is another owner.
+    pub(crate) owner: std::sync::Mutex<Option<ReentrantMutex>>,
     /// The hold to end by force.
     pub(crate) victim: OnceLock<FencingToken>,
     options: Options,
@@ -368,7 +368,7 @@ impl Caller {
     }
 
     pub(crate) fn owner(&self) -> ReentrantMutex {
-        self.owner.get().cloned().unwrap_or_else(|| self.mutex().reentrant())
+        self.owner.lock().unwrap().take().unwrap_or_else(|| self.mutex().reentrant())
     }
 
     pub(crate) fn rwlock(&self) -> RwLock {

@@ -1,11 +1,11 @@
-//! The rows for tries: `None` means that somebody else was in the way, and an error that etcd did not say.
+//! The rows for tries: `NotFree` means that somebody else was in the way, and another error that etcd did not say.
 
 use std::time::Duration;
 
 use tenure::Error;
 use tokio::time::{sleep, timeout};
 
-use crate::calls::Call;
+use crate::calls::{Call, Returned};
 use crate::common::soon;
 use crate::stage::{Options, Order, ROUND_TRIP, SECOND, Stage, TTL, USUAL, in_memory};
 
@@ -15,19 +15,25 @@ fn without_try(call: &Call) -> Option<&'static str> {
     (!call.name.contains("::try_") || call.name.ends_with("try_run")).then_some("it is no try")
 }
 
-async fn answer(stage: &Stage) -> String {
+async fn answer(stage: &Stage) -> Returned {
     stage.order(Order::Return);
-    format!("{:?}", soon("it returns", (stage.call.start)(stage.caller.clone())).await)
+    soon("it returns", (stage.call.start)(stage.caller.clone())).await
 }
 
+/// With `Ok(None)`, the code after a plain `?` would run beside the holder.
 #[test]
-fn a_try_returns_none_if_another_replica_holds() {
-    let exception = |call: &Call| without_try(call).or(call.name.contains("read").then_some("readers share"));
-    in_memory(exception, async |call| {
+fn a_try_fails_with_the_name_if_another_replica_holds() {
+    in_memory(without_try, async |call| {
         let stage = Stage::new(call, IMPATIENT).await;
-        let _holding = stage.rival().await.start();
+        let rival = stage.rival().await;
+        let _writer =
+            if call.name.contains("read") { Some(rival.caller.rwlock().write().await.unwrap()) } else { None };
+        let _holding = rival.start();
         sleep(SECOND).await;
-        assert_eq!(answer(&stage).await, "Ok(None)");
+        let error = answer(&stage).await.expect_err("the lock is not free");
+        assert!(matches!(&error, Error::NotFree { name, .. } if *name == stage.caller.name), "{error:?}");
+        assert_eq!(error.to_string(), format!("the lock {:?} is not free", stage.caller.name));
+        assert!(!error.is_transient());
     });
 }
 
@@ -40,7 +46,7 @@ fn a_try_succeeds_if_only_an_abandoned_key_of_its_session_is_in_the_way() {
             stage.fake().jitter(ROUND_TRIP / 4, halves.into());
             drop(timeout(halves * ROUND_TRIP / 2, (call.start)(stage.caller.clone())).await);
             let answer = answer(&stage).await;
-            assert!(answer.starts_with("Ok(Some("), "{}: {answer} after {halves} half round trips", call.name);
+            assert!(answer.is_ok(), "{}: {answer:?} after {halves} half round trips", call.name);
         }
     });
 }

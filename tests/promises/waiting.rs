@@ -109,8 +109,8 @@ fn a_call_succeeds_if_etcd_comes_back_within_its_limit() {
                 let running = stage.start();
                 sleep(outage).await;
                 end(stage.fake());
-                let returned = format!("{:?}", soon("it returns", running).await.unwrap());
-                assert!(returned.starts_with("Ok(Some("), "{}: {returned} after {outage:?}", call.name);
+                let returned = soon("it returns", running).await.unwrap();
+                assert!(returned.is_ok(), "{}: {returned:?} after {outage:?}", call.name);
             }
         }
     });
@@ -145,7 +145,7 @@ fn the_wait_for_an_answer_counts_towards_the_limit() {
         sleep(LIMIT - SECOND).await;
         stage.fake().resume();
         let returned = stage.within(SECOND + ROUND_TRIP, "it returns", running).await.unwrap();
-        assert_eq!(format!("{returned:?}"), "Ok(None)");
+        assert!(matches!(returned, Err(Error::NotFree { .. })), "{returned:?}");
         assert!(begun.elapsed() >= LIMIT);
     });
 }

@@ -324,9 +324,8 @@ impl Replica {
             let begun = now();
             let tried = session.mutex(format!("own{}", self.index)).try_lock_for(Duration::from_secs(3)).await;
             peak(Figure::OverLimit, (now() - begun).saturating_sub(3_010));
-            match tried.map(|guard| guard.is_some()) {
-                Ok(true) => {}
-                other => self.failed(Figure::FailedTries, &other),
+            if let Err(error) = tried.map(drop) {
+                self.failed(Figure::FailedTries, &error);
             }
             sleep_some(0..=2_000).await;
             if let Err(error) = session.election("leader").leader().await {

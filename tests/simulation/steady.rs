@@ -57,7 +57,7 @@ impl Steady {
 async fn timed_lock(session: Session, name: String) {
     let begun = now();
     let outcome = session.mutex(name).try_lock_for(Duration::from_secs(1)).await;
-    if !matches!(outcome, Ok(Some(_))) {
+    if outcome.is_err() {
         count(Figure::FailedTries);
         peak(Figure::LastFailedTry, begun);
     }

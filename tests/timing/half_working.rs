@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::proxy;
-use crate::common::{LONG, TestResult, World, short, tools, until};
+use crate::common::{IfFree as _, LONG, TestResult, World, short, tools, until};
 use crate::whole_machine;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use futures_util::stream::{self, StreamExt as _};
@@ -130,8 +130,10 @@ impl Row {
 
         self.release.cancel();
         let next = match self.waiter {
-            Waiter::Run => holders.election(&self.name).try_campaign_for("", TTL).await.map(|term| term.is_some()),
-            _ => holders.mutex(&self.name).try_lock_for(TTL).await.map(|guard| guard.is_some()),
+            Waiter::Run => {
+                holders.election(&self.name).try_campaign_for("", TTL).await.if_free().map(|term| term.is_some())
+            }
+            _ => holders.mutex(&self.name).try_lock_for(TTL).await.if_free().map(|guard| guard.is_some()),
         };
         if !next.expect("its way works") {
             return Err("release the lock");

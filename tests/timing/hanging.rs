@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
-use crate::common::{LONG, TestResult, World, disable_auth, enable_auth, on, on_etcd, sessions, soon, until};
+use crate::common::{
+    IfFree as _, LONG, TestResult, World, disable_auth, enable_auth, on, on_etcd, sessions, soon, until,
+};
 use futures_util::future::join_all;
 use tenure::etcd_client::Client;
 use tenure::testing::Etcd;
@@ -47,7 +49,7 @@ async fn tries_and_lists_are_answered_with_one_of_three_members_frozen() -> Test
         for n in 0..360 {
             let mutex = sessions[n % sessions.len()].mutex(format!("name/{n}"));
             asked.spawn(async move {
-                let guard = mutex.try_lock().await?.expect("it is free");
+                let guard = mutex.try_lock().await?;
                 assert_eq!(mutex.queue().await?.len(), 1);
                 drop(guard);
                 Ok::<_, Error>(())
@@ -142,7 +144,7 @@ async fn a_crowd_of_tries_is_answered_where_one_of_two_connections_hangs() -> Te
         hanging.link.set(Mode::Freeze);
         let tries = (0..120).map(|n| {
             let mutex = session.mutex(format!("name/{n}"));
-            async move { mutex.try_lock().await.map(|guard| drop(guard.expect("it is free"))) }
+            async move { mutex.try_lock().await.if_free().map(|guard| drop(guard.expect("it is free"))) }
         });
         let answers = soon("all are answered", join_all(tries)).await;
         hanging.link.set(Mode::Pass);

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::a_while;
 use super::ledger::{ALL, Ledger};
+use crate::common::IfFree as _;
 
 const CAPACITY: u32 = 4;
 
@@ -120,24 +121,26 @@ impl Caller<'_> {
     async fn try_once(self) -> Result<Option<Held>> {
         let Self { session, name, kind } = self;
         Ok(match kind {
-            Kind::Mutex => session.mutex(name).try_lock().await?.map(Held::One),
-            Kind::Read => session.rwlock(name).try_read().await?.map(Held::One),
-            Kind::Write => session.rwlock(name).try_write().await?.map(Held::One),
-            Kind::Permits(n) => session.semaphore(name, CAPACITY).try_acquire_many(n).await?.map(Held::One),
-            Kind::Several => session.try_lock_all(["another", name]).await?.map(Held::Several),
-            Kind::Candidate => session.election(name).try_campaign("1").await?.map(Held::Term),
+            Kind::Mutex => session.mutex(name).try_lock().await.if_free()?.map(Held::One),
+            Kind::Read => session.rwlock(name).try_read().await.if_free()?.map(Held::One),
+            Kind::Write => session.rwlock(name).try_write().await.if_free()?.map(Held::One),
+            Kind::Permits(n) => session.semaphore(name, CAPACITY).try_acquire_many(n).await.if_free()?.map(Held::One),
+            Kind::Several => session.try_lock_all(["another", name]).await.if_free()?.map(Held::Several),
+            Kind::Candidate => session.election(name).try_campaign("1").await.if_free()?.map(Held::Term),
         })
     }
 
     async fn try_for(self, limit: Duration) -> Result<Option<Held>> {
         let Self { session, name, kind } = self;
         Ok(match kind {
-            Kind::Mutex => session.mutex(name).try_lock_for(limit).await?.map(Held::One),
-            Kind::Read => session.rwlock(name).try_read_for(limit).await?.map(Held::One),
-            Kind::Write => session.rwlock(name).try_write_for(limit).await?.map(Held::One),
-            Kind::Permits(n) => session.semaphore(name, CAPACITY).try_acquire_many_for(n, limit).await?.map(Held::One),
-            Kind::Several => session.try_lock_all_for(["another", name], limit).await?.map(Held::Several),
-            Kind::Candidate => session.election(name).try_campaign_for("1", limit).await?.map(Held::Term),
+            Kind::Mutex => session.mutex(name).try_lock_for(limit).await.if_free()?.map(Held::One),
+            Kind::Read => session.rwlock(name).try_read_for(limit).await.if_free()?.map(Held::One),
+            Kind::Write => session.rwlock(name).try_write_for(limit).await.if_free()?.map(Held::One),
+            Kind::Permits(n) => {
+                session.semaphore(name, CAPACITY).try_acquire_many_for(n, limit).await.if_free()?.map(Held::One)
+            }
+            Kind::Several => session.try_lock_all_for(["another", name], limit).await.if_free()?.map(Held::Several),
+            Kind::Candidate => session.election(name).try_campaign_for("1", limit).await.if_free()?.map(Held::Term),
         })
     }
 

@@ -71,7 +71,7 @@ async fn everything(bench: &Bench, [ours, other, successor]: &[Session; 3]) -> R
     let mutex = ours.mutex(bench.name("mutex"));
     let rwlock = ours.rwlock(bench.name("rwlock"));
     let semaphore = ours.semaphore(bench.name("semaphore"), 3);
-    let owner = ours.mutex(bench.name("reentrant")).reentrant();
+    let mut owner = ours.mutex(bench.name("reentrant")).reentrant();
     let election = ours.election(bench.name("election"));
     let names: [String; LOCKS_PER_SET] = std::array::from_fn(|index| bench.name(&format!("together/{index}")));
     Ok([

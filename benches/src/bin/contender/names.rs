@@ -88,7 +88,7 @@ impl Way {
         let asked = now();
         let guard = match self {
             Self::Lock(session) => session.mutex(name).lock().await?,
-            Self::TryLock(session) => session.mutex(name).try_lock().await?.context("a new name was not free")?,
+            Self::TryLock(session) => session.mutex(name).try_lock().await?,
             Self::Bare(requests) => return requests.send(name).await.map(|(stored, _)| stored),
         };
         let wait = now() - asked;

@@ -42,9 +42,9 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
             let number = match timeout {
                 _ if now => pool.try_take().await?,
                 Some(limit) => pool.try_take_for(limit).await?,
-                None => Some(pool.take().await?),
+                None => pool.take().await?,
             };
-            return Ok(number.map_or(Waited::NotFree, |number| Waited::Held(Hold::Number(number))));
+            return Ok(Waited::Held(Hold::Number(number)));
         }
 
         let guard = if let Some(permits) = permits {
@@ -52,24 +52,24 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
             match timeout {
                 _ if now => semaphore.try_acquire_many(count).await?,
                 Some(limit) => semaphore.try_acquire_many_for(count, limit).await?,
-                None => Some(semaphore.acquire_many(count).await?),
+                None => semaphore.acquire_many(count).await?,
             }
         } else if shared {
             let lock = session.rwlock(&name);
             match timeout {
                 _ if now => lock.try_read().await?,
                 Some(limit) => lock.try_read_for(limit).await?,
-                None => Some(lock.read().await?),
+                None => lock.read().await?,
             }
         } else {
             let mutex = session.mutex(&name);
             match timeout {
                 _ if now => mutex.try_lock().await?,
                 Some(limit) => mutex.try_lock_for(limit).await?,
-                None => Some(mutex.lock().await?),
+                None => mutex.lock().await?,
             }
         };
-        Ok(guard.map_or(Waited::NotFree, |guard| Waited::Held(Hold::Lock(guard))))
+        Ok(Waited::Held(Hold::Lock(guard)))
     };
 
     keep(common, &options, direct, Wanted { numbers: number, ..Wanted::new(&name, timeout) }, acquire, output).await
@@ -251,7 +251,10 @@ pub(super) async fn wait(
         std::future::pending().await
     };
     let waited = tokio::select! {
-        waited = acquire(session.clone(), wanted.limit.remaining()) => waited.map_err(|error| Failure::of(name, &error))?,
+        waited = acquire(session.clone(), wanted.limit.remaining()) => match waited {
+            Err(Error::NotFree { .. }) => Waited::NotFree,
+            waited => waited.map_err(|error| Failure::of(name, &error))?,
+        },
         () = telling => unreachable!("it never completes"),
     };
 

@@ -41,14 +41,13 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
             match timeout {
                 _ if now => election.try_campaign(value).await,
                 Some(limit) => election.try_campaign_for(value, limit).await,
-                None => election.campaign(value).await.map(Some),
+                None => election.campaign(value).await,
             }
         };
         let term = tokio::select! {
             term = campaign => term?,
             never = election.stand() => match never {},
         };
-        let Some(term) = term else { return Ok(Waited::NotFree) };
         check.elected(&term);
         Ok(Waited::Held(if priority.is_some() { Hold::Ranked(term, election.into()) } else { Hold::Leadership(term) }))
     };

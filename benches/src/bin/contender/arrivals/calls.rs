@@ -41,11 +41,15 @@ impl Kind {
     }
 
     async fn ask_for(self, session: &Session, name: &str, limit: Duration) -> tenure::Result<Option<Held>> {
-        Ok(match self {
-            Self::Mutex => session.mutex(name).try_lock_for(limit).await?.map(Held::Lock),
-            Self::Election => session.election(name).try_campaign_for("candidate", limit).await?.map(Held::Term),
-            Self::Semaphore => session.semaphore(name, PERMITS).try_acquire_for(limit).await?.map(Held::Lock),
-        })
+        let tried = match self {
+            Self::Mutex => session.mutex(name).try_lock_for(limit).await.map(Held::Lock),
+            Self::Election => session.election(name).try_campaign_for("candidate", limit).await.map(Held::Term),
+            Self::Semaphore => session.semaphore(name, PERMITS).try_acquire_for(limit).await.map(Held::Lock),
+        };
+        match tried {
+            Err(tenure::Error::NotFree { .. }) => Ok(None),
+            tried => tried.map(Some),
+        }
     }
 }
 
