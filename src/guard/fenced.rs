@@ -3,7 +3,6 @@
 use super::Guard;
 use crate::error::{Error, Result};
 use crate::name::Name;
-use crate::printable::printable;
 use etcd_client::proto::{PbTxnOpRequest, PbTxnRequest};
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tonic::Code;
@@ -23,7 +22,7 @@ pub(crate) async fn verify(guards: &[Guard]) -> Result<()> {
 
 /// Commits the user's transaction, if all these locks are held. Does not ask etcd if one of them was released.
 pub(crate) async fn txn(guards: &[Guard], txn: Txn) -> Result<TxnResponse> {
-    warn_of_puts_into_queues(guards, &txn.clone().into());
+    refuse_puts_into_queues(guards, &txn.clone().into())?;
     let mut begun = Vec::with_capacity(guards.len());
     for guard in guards {
         let may_write = guard.hold.begin_write();
@@ -49,25 +48,27 @@ fn end_writes(guards: &[&Guard]) {
     }
 }
 
-/// Warns of each put, in any branch, that would block one of these locks for ever.
-fn warn_of_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) {
+/// Fails for a put, in any branch, that would block one of these locks for ever.
+fn refuse_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) -> Result<()> {
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
-            Some(PbTxnOpRequest::RequestTxn(nested)) => warn_of_puts_into_queues(guards, nested),
+            Some(PbTxnOpRequest::RequestTxn(nested)) => refuse_puts_into_queues(guards, nested)?,
             Some(PbTxnOpRequest::RequestPut(put)) if put.lease == 0 && !put.ignore_lease => {
                 let is_queue = |name: &&Name| put.key.starts_with(name.prefix().as_bytes()) && name.is_direct(&put.key);
                 if let Some(name) = guards.iter().map(|guard| &*guard.place().lock_request.name).find(is_queue) {
-                    tracing::warn!(
-                        name = name.as_str(),
-                        key = &*printable(&String::from_utf8_lossy(&put.key)),
-                        "a key without a lease is put directly below its own lock: it joins the queue, and blocks the \
-                         lock until somebody deletes it; keep the data under another prefix"
+                    let reason = format!(
+                        "the key {:?} lies directly below its own lock {:?}, and would block it for ever: keep the \
+                         data under another prefix",
+                        String::from_utf8_lossy(&put.key),
+                        name.as_str()
                     );
+                    return Err(Error::InvalidOption { option: "txn", reason });
                 }
             }
             _ => {}
         }
     }
+    Ok(())
 }
 
 /// Adds the conditions to `txn`.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::common::log::Log;
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, waits};
 use tenure::etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp, TxnOpResponse};
 use tenure::testing::FakeEtcd;
@@ -270,34 +269,29 @@ async fn a_key_that_is_asked_for_after_the_hand_over_fences_no_write() -> TestRe
     Ok(())
 }
 
-/// Returns what is logged while `session` commits `txn` under the locks `accounts/7` and `accounts/8`.
-async fn warnings(session: &Session, txn: Txn) -> TestResult<String> {
-    let guards = session.lock_all(["accounts/7", "accounts/8"]).await?;
-    let log = Log::default();
-    let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.clone()).finish();
-    let listening = tracing::subscriber::set_default(subscriber);
-    guards.txn(txn).await?;
-    drop(listening);
-    guards.txn(Txn::new().and_then([TxnOp::delete("bank/accounts/8/balance", None)])).await?;
-    guards.unlock().await?;
-    Ok(String::from_utf8(log.0.lock().unwrap().clone())?)
-}
-
-/// Such a key joins the queue, and everybody who comes later waits for it.
+/// Such a key would join the queue, and everybody who comes later would wait for it.
 #[tokio::test]
-async fn a_put_without_a_lease_into_the_own_queue_is_applied_with_a_warning() -> TestResult {
-    let etcd = tenure::testing::Etcd::start().await?;
-    let session = Session::builder(etcd.client().await?).namespace("bank/").ttl(LONG).open().await?;
+async fn a_put_without_a_lease_into_the_own_queue_is_refused() -> TestResult {
+    let world = World::start().await?;
+    let session = world.builder().namespace("bank/").ttl(LONG).open().await?;
+    let guards = session.lock_all(["accounts/7", "accounts/8"]).await?;
     let key = "bank/accounts/8/balance";
-    for txn in [put(key, "1"), Txn::new().or_else([TxnOp::txn(put(key, "1"))])] {
-        let logged = warnings(&session, txn).await?;
-        assert!(logged.contains(key) && logged.lines().count() == 1, "{logged}");
+    let before = world.requests().await.txns;
+    let beside = Txn::new().and_then([TxnOp::put("other", "1", None), TxnOp::put(key, "1", None)]);
+    for txn in [put(key, "1"), beside, Txn::new().or_else([TxnOp::txn(put(key, "1"))])] {
+        for refused in [guards.txn(txn.clone()).await, guards.guards()[1].txn(txn).await] {
+            let error = refused.expect_err("it would block the lock");
+            assert!(matches!(error, Error::InvalidOption { .. }) && error.to_string().contains(key), "{error}");
+        }
     }
+    assert_eq!(world.requests().await.txns, before);
+
     let leased = TxnOp::put(key, "1", Some(PutOptions::new().with_lease(session.lease_id())));
     let elsewhere = ["bank/accounts/8", "bank/accounts/8/a/b", "bank/accounts/80/a", "accounts/8/balance"];
     for txn in elsewhere.map(|key| put(key, "1")).into_iter().chain([Txn::new().and_then([leased])]) {
-        assert_eq!(warnings(&session, txn).await?, "");
+        guards.txn(txn).await?;
     }
+    guards.txn(Txn::new().and_then([TxnOp::delete(key, None)])).await?;
     Ok(session.close().await?)
 }
 
