@@ -12,6 +12,7 @@ use tokio_stream::Stream;
 use crate::engine::value::Value;
 use crate::error::{Error, Result};
 use crate::kind::Kind;
+use crate::lock::name_use::NameUse;
 use crate::lock::queue_handle::QueueHandle;
 use crate::name::Name;
 use crate::owner::{lease_of, object};
@@ -74,8 +75,9 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// [`Error::InvalidName`]. [`Error::Closed`] if the session is closed first. [`Error::Etcd`] if etcd refuses. An
-    /// outage of etcd is no error.
+    /// [`Error::InvalidName`]. [`Error::KindMismatch`] while this session campaigns or leads under the same name.
+    /// [`Error::Closed`] if the session is closed first. [`Error::Etcd`] if etcd refuses. An outage of etcd is no
+    /// error.
     ///
     /// # Cancel safety
     ///
@@ -87,7 +89,7 @@ impl Group {
     /// Joins with a weight, and with the number of partitions that the group shares.
     pub(crate) async fn join_with(&self, value: Vec<u8>, weight: Option<u32>, capacity: Option<u32>) -> Result<Member> {
         let name = self.queue.name()?;
-        self.queue.note_use(Kind::Member);
+        let name_use = self.queue.begin_use(Kind::Member)?;
         let session = self.queue.session();
         let since = SystemTime::now().duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs());
         let identity = session.identity().into();
@@ -104,7 +106,7 @@ impl Group {
         };
         let head = [stated.to_bytes(), b"\n".to_vec()].concat();
         let own = OwnKey::below(session.core(), name.prefix().to_owned());
-        let member = Member { head, own, queue: self.queue.clone() };
+        let member = Member { head, own, queue: self.queue.clone(), _name_use: name_use };
         member.own.write([&*member.head, &value].concat()).await?;
         Ok(member)
     }
@@ -199,6 +201,7 @@ pub struct Member {
     pub(crate) own: OwnKey,
     /// A member keeps its session, and what that knows of the name.
     queue: QueueHandle,
+    _name_use: NameUse,
 }
 
 impl Member {

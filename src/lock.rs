@@ -3,6 +3,7 @@
 pub(crate) mod grant;
 mod multi;
 mod mutex;
+pub(crate) mod name_use;
 pub(crate) mod queue_handle;
 mod reentrant;
 mod rwlock;

@@ -148,6 +148,7 @@ impl Partitions {
     ///
     /// - [`Error::CapacityMismatch`] if the oldest replica has another number of partitions.
     /// - [`Error::InvalidOption`] if the number is 0 or above 100,000, and [`Error::InvalidName`].
+    /// - [`Error::KindMismatch`] while this session campaigns or leads under the same name.
     /// - [`Error::Closed`] if the session is closed before `shutdown`.
     /// - [`Error::Etcd`] if etcd refuses, for example because of a missing permission.
     ///

@@ -15,6 +15,7 @@ use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, WorkEnd};
+use crate::kind::Kind;
 use crate::telemetry::{log_failure, log_failure_of_work};
 
 /// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
@@ -236,6 +237,7 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
+        let _name_use = self.queue.begin_use(Kind::Election)?;
         let session = self.queue.session();
         let ttl = session.ttl();
         let mut pauses = backoff::delays_up_to(ttl);

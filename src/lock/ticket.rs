@@ -4,6 +4,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use super::grant::Grant;
+use super::name_use::NameUse;
 use super::queue_handle::{Campaign, QueueHandle};
 use crate::engine::messages::WaitMode;
 use crate::engine::rule::Rule;
@@ -56,6 +57,8 @@ pub struct Ticket<G = Guard> {
     /// `None` once it is spent.
     claim: Option<Box<Claim>>,
     campaign: Option<Box<dyn Campaign>>,
+    /// Only in an election, until it is spent.
+    pub(crate) name_use: Option<NameUse>,
     queue: QueueHandle,
     granted: PhantomData<fn() -> G>,
 }
@@ -82,7 +85,10 @@ impl<G: Grant> Ticket<G> {
         let granted = self.queue.hold(self.claim.as_mut().expect(SPENT), &mut self.campaign).await;
         // A candidate may still watch something, or have asked for another place.
         self.campaign = self.queue.new_campaign();
-        granted.map(|()| self.queue.grant(*self.claim.take().expect(SPENT)))
+        granted?;
+        let grant = self.queue.grant(*self.claim.take().expect(SPENT));
+        self.name_use = None;
+        Ok(grant)
     }
 
     /// Returns how many are before you in the queue. You hold the lock if it is 0. With readers or a semaphore you can
@@ -120,6 +126,12 @@ impl QueueHandle {
     pub(crate) async fn enqueue<G: Grant>(&self, rule: Rule, value: Vec<u8>) -> Result<Ticket<G>> {
         let mut claim = self.claim(rule, value, WaitMode::Wait)?;
         claim.reach(Progress::Queued).await?;
-        Ok(Ticket { campaign: self.begin_campaign(), claim: Some(claim), queue: self.clone(), granted: PhantomData })
+        Ok(Ticket {
+            campaign: self.begin_campaign(),
+            claim: Some(claim),
+            name_use: None,
+            queue: self.clone(),
+            granted: PhantomData,
+        })
     }
 }

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use crate::common::log::Log;
 use crate::common::proxy::Mode;
-use crate::common::{ByHand, Drops, IfFree as _, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
+use crate::common::{ByHand, Drops, Progress, TestResult, World, equals, on_both, on_etcd, soon, until};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Group, MemberInfo};
 use tokio_stream::StreamExt as _;
-use tokio_util::sync::CancellationToken;
 
 const TTL: Duration = Duration::from_secs(10);
 
@@ -209,29 +207,4 @@ async fn waiting_for_members_ends_when_enough_have_joined() -> TestResult {
         Ok(())
     })
     .await
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_session_warns_once_if_it_campaigns_and_joins_under_one_name() -> TestResult {
-    let (log, _listening) = Log::of_thread();
-    let warnings =
-        |name| log.written().lines().filter(|line| line.contains("name of a group") && line.contains(name)).count();
-    let etcd = FakeEtcd::new();
-    let session = etcd.session(TTL).await?;
-
-    let _member = session.group("joined-first").join("").await?;
-    session.election("joined-first").leader().await?;
-    let _term = session.election("led-first").campaign("").await?;
-    session.group("led-first").members().await?;
-    tokio::spawn(session.partitions("shared", 1).run("", CancellationToken::new(), |_| std::future::pending()));
-    until("it has joined", async || !here(&session.group("shared")).await.is_empty()).await;
-    assert_eq!(warnings(""), 0, "to read is no use");
-
-    for _ in 0..2 {
-        assert!(session.election("joined-first").try_campaign("").await.if_free()?.is_none());
-        session.group("led-first").join("").await?.leave().await?;
-        drop(session.election("shared").enqueue("").await?);
-        assert_eq!(["joined-first", "led-first", "shared"].map(warnings), [1; 3], "{}", log.written());
-    }
-    Ok(())
 }

@@ -7,6 +7,7 @@ mod election;
 mod ended_terms;
 mod group;
 mod leading;
+mod one_name;
 mod partitions;
 mod priority;
 mod registration;

@@ -1,0 +1,40 @@
+//! Keeps a session from campaigning and joining under one name.
+//!
+//! Candidates and members share a queue, and the engine cannot tell them apart: it reads no values in an election. A
+//! candidate behind a member of its own session would never lead.
+
+use std::sync::{Arc, Weak};
+
+use crate::error::{Error, Result};
+use crate::kind::Kind;
+use crate::session::driver::view::PlaceView;
+
+/// The session uses a name for this kind, until this is dropped. All uses of the name share the `Arc`.
+#[derive(Debug)]
+pub(crate) struct NameUse(Arc<Kind>);
+
+/// How a session uses a name at present.
+#[derive(Debug, Default)]
+pub(crate) struct NameUses {
+    present: Weak<Kind>,
+    /// The session's last term. It uses the name until it ends, however long its `Leadership` is kept.
+    term: Weak<PlaceView>,
+}
+
+impl NameUses {
+    /// Fails if the name is in use for another kind.
+    pub(crate) fn begin(&mut self, asked: Kind) -> Result<NameUse> {
+        let leads = self.term.upgrade().is_some_and(|term| term.stands());
+        let kind = self.present.upgrade().unwrap_or_else(|| Arc::new(if leads { Kind::Election } else { asked }));
+        let used = NameUse(kind);
+        if *used.0 != asked {
+            return Err(Error::KindMismatch { stored: used.0.as_str(), asked: asked.as_str() });
+        }
+        self.present = Arc::downgrade(&used.0);
+        Ok(used)
+    }
+
+    pub(crate) fn note_term(&mut self, term: &Arc<PlaceView>) {
+        self.term = Arc::downgrade(term);
+    }
+}

@@ -1,0 +1,119 @@
+//! A session cannot campaign and join under one name. Its candidate would wait behind its own member for ever.
+
+use std::fmt::Debug;
+use std::future::pending;
+use std::time::Duration;
+
+use crate::common::{ByHand, TestResult, World, equals, on_both, soon, until};
+use tenure::testing::FakeEtcd;
+use tenure::{Error, Session};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+const NAME: &str = "name";
+const TTL: Duration = Duration::from_secs(10);
+
+async fn is_refused<T: Debug>(call: impl Future<Output = tenure::Result<T>>, by: &str) {
+    let refused = soon("it is refused", call).await;
+    assert!(matches!(refused, Err(Error::KindMismatch { stored, .. }) if stored == by), "{refused:?}");
+}
+
+async fn cannot_join(session: &Session) {
+    is_refused(session.group(NAME).join(""), "election").await;
+    is_refused(session.partitions(NAME, 1).run("", CancellationToken::new(), |_| pending()), "election").await;
+}
+
+async fn cannot_campaign(session: &Session) {
+    let election = session.election(NAME);
+    is_refused(election.campaign(""), "group").await;
+    is_refused(election.try_campaign(""), "group").await;
+    is_refused(election.try_campaign_for("", TTL), "group").await;
+    is_refused(election.enqueue(""), "group").await;
+    is_refused(election.clone().run("", CancellationToken::new(), |_| pending()), "group").await;
+    is_refused(election.try_run("", CancellationToken::new(), |_| pending::<Result<(), ()>>()), "group").await;
+}
+
+#[tokio::test]
+async fn a_member_uses_its_name_until_it_leaves() -> TestResult {
+    on_both(async |world: &World| {
+        let session = world.session().await?;
+        let (group, election) = (session.group(NAME), session.election(NAME));
+        let [first, second] = [group.join("").await?, group.join("").await?];
+        first.leave().await?;
+        cannot_campaign(&session).await;
+        election.leader().await?;
+        second.leave().await?;
+        election.try_campaign("").await?.resign().await?;
+
+        let shutdown = CancellationToken::new();
+        let running = tokio::spawn(session.partitions(NAME, 1).run("", shutdown.clone(), |_| pending()));
+        equals("members", 1, async || group.members().await.unwrap().len()).await;
+        cannot_campaign(&session).await;
+        shutdown.cancel();
+        running.await??;
+        Ok(election.try_campaign("").await?.resign().await?)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_candidate_uses_its_name_until_it_gives_up_or_its_term_ends() -> TestResult {
+    on_both(async |world: &World| {
+        let (session, other) = (world.session().await?, world.session().await?);
+        let (group, election) = (session.group(NAME), session.election(NAME));
+        let theirs = other.election(NAME).campaign("").await?;
+        let mut waiting = ByHand::new(election.campaign(""));
+        waiting.poll_until_queued(world, "name/", 2).await;
+        cannot_join(&session).await;
+        drop(waiting);
+        group.join("").await?.leave().await?;
+
+        let mut ticket = election.enqueue("").await?;
+        cannot_join(&session).await;
+        theirs.resign().await?;
+        let term = soon("it leads", ticket.granted()).await?;
+        cannot_join(&session).await;
+        group.members().await?;
+        // The spent ticket and the lost term still exist.
+        world.client().delete(term.key(), None).await?;
+        soon("it is lost", term.lost()).await;
+        group.join("").await?.leave().await?;
+
+        drop(election.campaign("").await?);
+        Ok(group.join("").await?.leave().await?)
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_uses_its_name_between_its_terms() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    let election = session.election(NAME);
+    let (shutdown, has_led) = (CancellationToken::new(), Notify::new());
+    let running = election.clone().run("", shutdown.clone(), |_| async { has_led.notify_one() });
+    let joining = async {
+        for _ in 0..10 {
+            has_led.notified().await;
+        }
+        // After so many short terms, it pauses for seconds.
+        sleep(TTL / 10).await;
+        assert!(election.candidates().await.unwrap().is_empty());
+        cannot_join(&session).await;
+        shutdown.cancel();
+    };
+    tokio::join!(running, joining).0?;
+    Ok(session.group(NAME).join("").await?.leave().await?)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_uses_its_name_between_its_leases() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    let _member = session.group(NAME).join("").await?;
+    etcd.disconnect(&session);
+    until("the lease is lost", async || matches!(*session.health().borrow(), tenure::Health::Lost(_))).await;
+    cannot_campaign(&session).await;
+    Ok(())
+}
