@@ -250,7 +250,7 @@ impl Election {
                 biased;
                 () = shutdown.cancelled() => return Ok(Ok(())),
                 guard = self.queue.lock(Rule::ELECTION, value.clone()) => {
-                    Arc::new(Leadership::new(guard?, shutdown.child_token()))
+                    Arc::new(Leadership::of_run(guard?, shutdown.child_token()))
                 }
                 never = self.preference.stand(&self.queue, probation) => match never {},
             };

@@ -73,6 +73,13 @@ impl Ending {
             hold.leave(&session);
         }
     }
+
+    /// Does the same if the hold has passed its deadline.
+    pub(crate) fn abandon_if_expired(self) {
+        if self.0.place.loss() == Some(Loss::Expired) {
+            self.abandon();
+        }
+    }
 }
 
 /// The last hold of a re-entrant owner, while it has guards.

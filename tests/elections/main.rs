@@ -5,6 +5,7 @@ mod common;
 
 mod election;
 mod ended_terms;
+mod ending;
 mod group;
 mod leading;
 mod one_name;

@@ -9,12 +9,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::clock::{Moment, nap};
+use crate::clock::{Deadline, Moment, nap};
 use crate::engine::messages::{Cause, Deletion, End, LockRequest, PlaceEvent, PlaceId};
 use crate::error::{Error, Loss};
 use crate::name::{Key, Revision};
 use crate::session::direct::handover::{DELETION_TIMEOUT, SealedKey};
-use crate::session::lease::Lease;
+use crate::session::lease::{Lease, times};
 use crate::sync::lock;
 
 /// How often a guard asks why its key is gone. The reason is known after the next renewal, or after half a second.
@@ -71,6 +71,8 @@ pub(crate) struct Setbacks {
     pub(crate) failing: Option<Instant>,
     /// A key before it that may have no lease, with its create revision.
     pub(crate) stray: Option<(Key, Revision)>,
+    /// When the last renewal that counts for its hold was sent, if [later ones do not](PlaceView::ignore_renewals).
+    last_renewal: Option<Moment>,
 }
 
 /// Whether a leader deletes its key with a transaction of its own.
@@ -151,6 +153,10 @@ impl Status {
         self.setbacks.as_mut()?.stray.take()
     }
 
+    fn last_renewal(&self) -> Option<Moment> {
+        self.setbacks.as_ref()?.last_renewal
+    }
+
     /// Returns whether etcd has confirmed that the owner has deleted the key: by a release, or by a resignation.
     pub(crate) fn is_release_confirmed(&self) -> bool {
         let has_resigned = matches!((self.ended, self.resignation), (Some((End::KeyGone, _)), Resignation::Done));
@@ -181,14 +187,39 @@ impl PlaceView {
 
     /// Returns whether the place still waits or holds, also by the clock.
     pub(crate) fn stands(&self) -> bool {
+        let status = self.status();
         self.lease.loss().is_none()
-            && matches!(*self.status(), Status { ended: None, resignation: Resignation::None, .. })
+            && matches!(*status, Status { ended: None, resignation: Resignation::None, .. })
+            && !self.has_expired_alone(&status)
+    }
+
+    /// Returns the deadline of the hold. Once that has ended, it is in the past.
+    pub(crate) fn deadline(&self) -> Deadline {
+        let stands = self.stands();
+        // Under the mutex, so that `ignore_renewals` takes back no deadline that somebody has seen.
+        let status = self.status();
+        let sent = status.last_renewal().unwrap_or_else(|| self.lease.sent());
+        Deadline(if stands { times::deadline(sent, self.lease.ttl) } else { sent })
+    }
+
+    /// Lets the hold end at its present deadline, even if the lease is renewed. The caller releases it then.
+    pub(crate) fn ignore_renewals(&self) {
+        let mut status = self.status();
+        status.setbacks_mut().last_renewal = Some(self.lease.sent());
+    }
+
+    /// Returns whether the hold has lasted until its deadline, and only a renewal that it ignores has saved the lease.
+    fn has_expired_alone(&self, status: &Status) -> bool {
+        let Some(sent) = status.last_renewal() else { return false };
+        let lasted_until = status.ended.map_or_else(Moment::now, |(_, at)| at);
+        self.lease.sent() > sent && lasted_until >= times::deadline(sent, self.lease.ttl)
     }
 
     /// Returns why a hold has ended. Returns `None` while it lasts, or while the reason for a missing key is unknown.
     pub(crate) fn loss(&self) -> Option<Loss> {
-        let Status { ended, resignation, .. } = *self.status();
-        match (ended, resignation) {
+        let status = self.status();
+        match (status.ended, status.resignation) {
+            (_, Resignation::None) if self.has_expired_alone(&status) => Some(Loss::Expired),
             (Some((End::Released, _)), _) | (Some((End::KeyGone, _)), Resignation::Done) => Some(Loss::Released),
             (Some((End::KeyGone, since)), Resignation::None) => self.lease.explain(since),
             _ => self.lease.loss(),
@@ -216,8 +247,12 @@ impl PlaceView {
     pub(crate) async fn until<T>(&self, question: impl Fn() -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            let remaining = self.lease.deadline().remaining().max(Duration::from_millis(1));
-            let tick = nap(if self.stands() { remaining } else { remaining.min(REASON_POLL_INTERVAL) });
+            let pause = if self.stands() {
+                self.deadline().remaining()
+            } else {
+                self.lease.deadline().remaining().min(REASON_POLL_INTERVAL)
+            };
+            let tick = nap(pause.max(Duration::from_millis(1)));
             let over = self.lease.loss().is_some();
             let mut something = pin!(async {
                 tokio::select! {
