@@ -68,7 +68,7 @@ async fn lead(term: Arc<Leadership>) {
             _ = rounds.tick() => {}
         }
         // The leader writes through its term, so etcd refuses the write if another one leads. The report is attached to
-        // the term's lease: etcd deletes it with the lease.
+        // the session's lease, so it outlasts the term: etcd deletes it with that lease.
         let with_lease = PutOptions::new().with_lease(term.lease());
         let report = TxnOp::put("examples/report", format!("{} in round {round}", term.token()), Some(with_lease));
         match term.txn(Txn::new().and_then([report])).await {

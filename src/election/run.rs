@@ -31,8 +31,8 @@ enum LeadingCall {
 }
 
 impl Election {
-    /// Returns the present term if a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone leads,
-    /// and `None` otherwise.
+    /// Returns the present term if a [`run`](Self::run) or [`try_run`](Self::try_run) leads, and `None` otherwise.
+    /// [`Session::election`](crate::Session::election) says which of these calls a handle answers for.
     ///
     /// Use it to answer "am I the leader?". [`role`](Self::role) also tells you about changes.
     ///
@@ -41,7 +41,7 @@ impl Election {
     /// equals the token of this term. The guide has [such a handler](crate::guide::elections#who-leads).
     #[must_use]
     pub fn term(&self) -> Option<Arc<Leadership>> {
-        self.shared.term.borrow().upgrade().filter(|term| term.is_valid())
+        self.shared.term()
     }
 
     /// Sets how long the work of a [`run`](Self::run) may continue after [`ending`](Leadership::ending) has fired. The
@@ -116,14 +116,23 @@ impl Election {
     ///
     /// If you drop the future, the work is dropped, and the leadership or candidacy is given up in the background.
     /// The work then gets no grace period, so spawned threads and tasks can run beside the next leader.
-    pub async fn run<F, Fut>(self, value: impl Into<Vec<u8>>, shutdown: CancellationToken, mut work: F) -> Result<()>
+    pub fn run<F, Fut>(
+        self,
+        value: impl Into<Vec<u8>>,
+        shutdown: CancellationToken,
+        mut work: F,
+    ) -> impl Future<Output = Result<()>>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = ()>,
     {
-        let work = move |term| work(term).never_error();
-        let ended = self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await;
-        log_failure(self.name(), ended).map(drop)
+        // Before the first poll, since the caller may spawn the future and ask a clone at once.
+        self.shared.begin_run();
+        async move {
+            let work = move |term| work(term).never_error();
+            let ended = self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await;
+            log_failure(self.name(), ended).map(drop)
+        }
     }
 
     /// Campaigns, and leads until the work is finished or fails, or until `shutdown` is cancelled.
@@ -162,25 +171,28 @@ impl Election {
     /// # Cancel safety
     ///
     /// As [`run`](Self::run).
-    pub async fn try_run<F, Fut, E>(
+    pub fn try_run<F, Fut, E>(
         self,
         value: impl Into<Vec<u8>>,
         shutdown: CancellationToken,
         work: F,
-    ) -> Result<Result<(), E>>
+    ) -> impl Future<Output = Result<Result<(), E>>>
     where
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
-        let ended = self.lead_until(LeadingCall::TryRun, value.into(), shutdown.clone(), work).await;
-        let is_closing = self.queue.session().core().closing().now_or_never().is_some();
-        if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() && !is_closing {
-            log_failure_of_work(self.name());
+        self.shared.begin_run();
+        async move {
+            let ended = self.lead_until(LeadingCall::TryRun, value.into(), shutdown.clone(), work).await;
+            let is_closing = self.queue.session().core().closing().now_or_never().is_some();
+            if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() && !is_closing {
+                log_failure_of_work(self.name());
+            }
+            log_failure(self.name(), ended)
         }
-        log_failure(self.name(), ended)
     }
 
-    /// Ends the present term of a [`run`](Self::run) or [`try_run`](Self::try_run) on this handle or a clone.
+    /// Ends the present [`term`](Self::term) of a [`run`](Self::run) or [`try_run`](Self::try_run).
     ///
     /// The term ends as at shutdown: [`ending`](Leadership::ending) fires, the work has its [`grace`](Self::grace)
     /// period, and the replica resigns for the candidate with the highest [`priority`](Self::priority). If it has
@@ -313,7 +325,7 @@ impl Election {
         tracing::info!(name = term.name(), token = %term.token(), "elected");
         self.end_when_outranked(term.clone());
         let work = async {
-            self.shared.term.send_replace(Arc::downgrade(term));
+            self.shared.begin_term(term);
             work(term.clone()).await
         };
         let trouble = |term: &Leadership| if term.is_valid() { EndReason::Jeopardy } else { EndReason::Transfer };

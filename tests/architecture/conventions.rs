@@ -13,7 +13,7 @@ fn every_public_async_function_says_what_dropping_it_does() {
     let mut found = 0;
     for (path, text) in sources() {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
-        for (at, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("pub async fn ")) {
+        for (at, line) in lines.iter().enumerate().filter(|(_, line)| is_async(line)) {
             found += 1;
             let above = lines[..at].iter().rev().take_while(|line| line.starts_with("///") || line.starts_with("#["));
             if !above.into_iter().any(|line| *line == "/// # Cancel safety") {
@@ -23,6 +23,11 @@ fn every_public_async_function_says_what_dropping_it_does() {
     }
     assert!(found > 10, "looked in the wrong place");
     assert!(missing.is_empty(), "without `# Cancel safety`:\n{}", missing.join("\n"));
+}
+
+/// `run` and `try_run` of an election do something before they return their futures.
+fn is_async(line: &str) -> bool {
+    ["pub async fn ", "pub fn run<", "pub fn try_run<"].iter().any(|start| line.starts_with(start))
 }
 
 /// Two spellings would make half of the answers impossible to find.

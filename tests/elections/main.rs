@@ -7,6 +7,7 @@ mod election;
 mod ended_terms;
 mod ending;
 mod group;
+mod handles;
 mod leading;
 mod one_name;
 mod partitions;
