@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, join, join_all, select};
 use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -209,14 +209,16 @@ impl<'a> Runner<'a> {
     /// Completes when the time of running work is up.
     async fn grace_period(&self) {
         self.stopped().await;
-        let over = sleep(self.grace);
         // The work is polled meanwhile. A timer cannot ensure that: on a paused clock, one of zero is over at once, and
         // any other never ends beside busy work.
-        yield_now().await;
-        if let Some(turns) = self.turns {
-            let _ = timeout(LAST_TURN_TIMEOUT, turns.round()).await;
-        }
-        over.await;
+        let last_poll = async {
+            yield_now().await;
+            if let Some(turns) = self.turns {
+                let _ = timeout(LAST_TURN_TIMEOUT, turns.round()).await;
+            }
+        };
+        // A task that has yielded waits for its worker, which may run a blocking task next. The timer wakes it anyway.
+        join(last_poll, sleep(self.grace)).await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, waits};
 use tenure::etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp, TxnOpResponse};
 use tenure::testing::FakeEtcd;
-use tenure::{Error, FencingToken, Guard, Loss, Session, Ticket};
+use tenure::{Error, FencingToken, Guard, Loss, Ticket};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;

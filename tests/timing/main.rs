@@ -17,6 +17,7 @@ mod opening;
 mod proxy_blocks;
 mod replaced_leader;
 mod rewind;
+mod shutdown;
 mod slow_member;
 mod stall;
 
