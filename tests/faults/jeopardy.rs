@@ -70,7 +70,7 @@ async fn work_under_a_lock_and_a_job_begin_when_renewals_pass() -> TestResult {
         let starts = Arc::new(AtomicUsize::new(0));
         let start = || {
             let starts = starts.clone();
-            async move { starts.fetch_add(1, Ordering::SeqCst) }
+            async move { _ = starts.fetch_add(1, Ordering::SeqCst) }
         };
         let (mutex, job) = (session.mutex("name"), session.once("job").keep(Duration::from_secs(2)));
         let all = async {

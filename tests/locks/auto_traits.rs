@@ -262,7 +262,7 @@ fn work_under_every_kind_of_lock_can_be_spawned(session: fn() -> Session) {
     };
     future(work);
     let here = session();
-    future(async move { here.once("a").run("slot", || async { text_of(&here).await }).await });
+    future(async move { here.once("a").run("slot", || async { _ = text_of(&here).await }).await });
     let viewer = Viewer::new(session().client());
     future(async move {
         viewer.leader("a").await?;

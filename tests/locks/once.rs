@@ -34,16 +34,15 @@ pub(crate) async fn logged<T>(future: impl Future<Output = tenure::Result<T>>) -
 }
 
 #[tokio::test]
-async fn a_swallowed_error_and_a_skipped_run_are_logged_and_the_slot_can_run_again() -> TestResult {
+async fn a_skipped_run_is_logged_and_the_slot_can_run_again() -> TestResult {
     on_etcd(async |world: &World| {
         let report = world.session().await?.once("report");
         assert!(!report.forget("a/1").await?);
-        let log = logged(report.run("a/1", || async { Err::<(), _>("the disk is full") })).await?;
-        assert!(log.contains(r#"use `try_run` name="report" slot="a/1""#), "{log}");
+        assert_eq!(report.run("a/1", || async {}).await?, Some(()));
         let log = logged(report.run("a/1", || async {})).await?;
         assert!(log.contains(r#"is skipped name="report" slot="a/1""#), "{log}");
         assert!(report.forget("a/1").await?);
-        let log = logged(report.run("a/1", || async { Some(1) })).await?;
+        let log = logged(report.run("a/1", || async {})).await?;
         assert!(!log.contains("slot="), "{log}");
         forget(world, 1).await
     })
@@ -61,7 +60,7 @@ async fn every_slot_runs_once_over_all_replicas() -> TestResult {
             replicas.spawn(async move {
                 let mut mine = 0;
                 for slot in 0..SLOTS {
-                    let run = async || runs[slot].fetch_add(1, Ordering::SeqCst);
+                    let run = async || _ = runs[slot].fetch_add(1, Ordering::SeqCst);
                     mine += usize::from(session.once("report").run(format!("day {slot}"), run).await?.is_some());
                 }
                 Ok(mine)
@@ -112,14 +111,14 @@ async fn another_replica_takes_up_a_run_that_failed_or_crashed() -> TestResult {
         assert_eq!(one.try_run("1", || async { Ok::<_, ()>(3) }).await?, Ok(None));
 
         let (flag, dropped) = DropFlag::new();
-        let crashes = tokio::spawn(async move { one.run("2", || endless(flag)).await });
+        let crashes = tokio::spawn(async move { one.run("2", || async { _ = endless(flag).await }).await });
         equals("it is at it", 1, async || world.keys("report/").await.len()).await;
-        let waits = tokio::spawn(async move { two.run("2", || async { "done" }).await });
+        let waits = tokio::spawn(async move { two.run("2", || async {}).await });
         equals("another one waits", 2, async || world.keys("report/").await.len()).await;
         crashes.abort();
-        assert_eq!(soon("it takes over", waits).await??, Some("done"));
+        assert_eq!(soon("it takes over", waits).await??, Some(()));
         assert!(dropped.load(Ordering::SeqCst));
-        assert_eq!(three.run("2", || async { "again" }).await?, None);
+        assert_eq!(three.run("2", || async {}).await?, None);
         forget(world, 2).await
     })
     .await
@@ -131,8 +130,8 @@ async fn at_most_once_nobody_repeats_a_run_that_failed() -> TestResult {
         let [one, two, _] = sessions(world).await?.map(|session| session.once("report").at_most_once());
         assert_eq!(one.try_run("1", || async { Err::<(), _>("no") }).await?, Err("no"));
         assert_eq!(two.try_run("1", || async { Ok::<_, ()>("again") }).await?, Ok(None));
-        assert_eq!(two.run("2", || async { "first" }).await?, Some("first"));
-        assert_eq!(one.run("2", || async { "again" }).await?, None);
+        assert_eq!(two.run("2", || async {}).await?, Some(()));
+        assert_eq!(one.run("2", || async {}).await?, None);
         forget(world, 2).await
     })
     .await
@@ -145,7 +144,7 @@ async fn a_run_that_lost_its_lock_is_not_recorded() -> TestResult {
         let [one, two, _] = sessions(world).await?.map(|session| session.once("report"));
         let slot = one.claim("1").await?.expect("nobody ran it");
         world.client().delete(slot.key(), None).await?;
-        assert_eq!(soon("it is free", two.run("1", || async { 2 })).await?, Some(2));
+        assert_eq!(soon("it is free", two.run("1", || async {})).await?, Some(()));
         let recorded = slot.done().await;
         assert!(matches!(recorded, Err(Error::Lost(_))), "{recorded:?}");
 
@@ -182,10 +181,10 @@ async fn a_run_waits_out_an_outage_and_refusals_that_pass() -> TestResult {
     let report = etcd.session(Duration::from_secs(10)).await?.once("report").keep(Duration::MAX);
     etcd.kill();
     let (begun, job) = (tokio::time::Instant::now(), report.clone());
-    let run = tokio::spawn(async move { job.run("1", || async { "done" }).await });
+    let run = tokio::spawn(async move { job.run("1", || async {}).await });
     tokio::time::sleep(Duration::from_secs(30)).await;
     etcd.restart();
-    assert_eq!(run.await??, Some("done"));
+    assert_eq!(run.await??, Some(()));
     assert!(begun.elapsed() >= Duration::from_secs(30));
 
     // The lease of the record is refused, and the record itself.

@@ -57,7 +57,7 @@ async fn every_kind_of_hold_works_with_three_operations() -> TestResult {
         session.numbers("numbers", 10).take().await?.unlock().await?;
         session.register("registered", "").await?.withdraw().await?;
         session.group("group").join("").await?.leave().await?;
-        assert_eq!(session.once("job").run("monday", async || 7).await?, Some(7));
+        assert_eq!(session.once("job").run("monday", async || ()).await?, Some(()));
         assert!(session.once("job").forget("monday").await?);
         crate::once::forget(world, 0).await?;
         let mut readers = Vec::new();

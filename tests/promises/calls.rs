@@ -13,7 +13,7 @@ use tenure::{Error, FencingToken, Result};
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 
-use crate::stage::{Caller, VALUE};
+use crate::stage::{Caller, OUTPUT, VALUE};
 
 /// What a call has returned. A guard in it still holds.
 pub(crate) type Returned = Result<Box<dyn Debug + Send>>;
@@ -101,7 +101,7 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "NumberPool::with" => c.numbers().with(async |_| c.work().await).await,
         "NumberPool::try_with" => c.numbers().try_with(async |_| c.work().await).await,
         "NumberPool::try_with_for" => c.numbers().try_with_for(c.limit(), async |_| c.work().await).await,
-        "Once::run" => c.job().run("slot", || c.work()).await,
+        "Once::run" => c.job().run("slot", || async { _ = c.work().await }).await?.map(|()| OUTPUT).ok_or(Error::Unknown),
         "Once::try_run" => c.job().try_run("slot", || async { Ok::<_, Error>(c.work().await) }).await,
     }
     // Their closures own what they use: a bound `AsyncFnMut` allows no borrow in a spawned task. `Schedule::run` does.
