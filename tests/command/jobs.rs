@@ -50,7 +50,7 @@ async fn a_job_is_shown_while_it_runs_and_afterwards() -> TestResult {
         assert_eq!(top["jobs"]["report"], job(world).await);
 
         let session = world.session().await?;
-        let slot = session.once("report").claim("tuesday").await?.ok_or("it has run")?;
+        let slot = session.once("report").keep(7 * 24 * HOUR).claim("tuesday").await?.ok_or("it has run")?;
         equals("it runs", json!("running"), async || job(world).await["state"].clone()).await;
         drop(slot);
         equals("it is gone", json!("interrupted"), async || job(world).await["state"].clone()).await;

@@ -286,7 +286,7 @@ async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
         browser.open(&format!("http://{}/?name=report", server.address)).await?;
         let one = session(world, "one").await?;
         let error = format!("<img src=x>{}", "x".repeat(300));
-        one.once("report").claim("monday").await?.ok_or("it has run")?.fail(&error).await;
+        one.once("report").claim("2026-11-27").await?.ok_or("it has run")?.fail(&error).await;
         let last = "return document.querySelector('#job dd:last-child')?.textContent";
         equals("the error", json!(error), async || browser.run(last).await).await;
         until("it is a finding", async || {

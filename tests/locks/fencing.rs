@@ -217,7 +217,7 @@ async fn kinds_that_pass(look: impl AsyncFn(&Guard)) -> TestResult<Vec<bool>> {
     let both = session.lock_all(["a", "b"]).await?;
     look(&both.guards()[1]).await;
     passed.push(passes_in_memory(&etcd, both, session.mutex("b").enqueue().await?).await?);
-    let slot = session.once("job").claim("monday").await?.expect("nobody has run it");
+    let slot = session.once("job").claim("2026-11-27").await?.expect("nobody has run it");
     look(&slot).await;
     let next = session.mutex(slot.name()).enqueue().await?;
     passed.push(passes_in_memory(&etcd, slot, next).await?);

@@ -25,7 +25,7 @@ impl Job {
         let etcd = FakeEtcd::new();
         etcd.latency(Duration::from_millis(1));
         Ok(Self {
-            once: etcd.session(10 * DAY).await?.once("job"),
+            once: etcd.session(10 * DAY).await?.once("job").keep(7 * DAY),
             etcd,
             machine: FakeEtcd::new(),
             begun: Instant::now(),
@@ -166,7 +166,7 @@ async fn a_success_stays_however_brief_the_keep_is() -> TestResult {
 async fn a_slot_is_not_skipped_for_a_record_that_another_replica_has_just_deleted() -> TestResult {
     for delay in (0..16).map(Duration::from_millis) {
         let job = Job::new().await?;
-        let other = job.etcd.session(10 * DAY).await?.once("job");
+        let other = job.etcd.session(10 * DAY).await?.once("job").keep(7 * DAY);
         assert!(job.runs(0, "slot").await?);
         sleep(4 * DAY).await;
         job.restart().await;

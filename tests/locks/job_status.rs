@@ -120,10 +120,10 @@ async fn a_failure_is_in_the_status_if_the_program_ends_after_closing() -> TestR
         let etcd = etcd_at("03:00");
         let session = etcd.session(DAY).await?;
         if drops_fail {
-            let slot = session.once("report").claim("slot").await?.ok_or("no slot")?;
+            let slot = session.once("report").claim("2026-11-27").await?.ok_or("no slot")?;
             assert!(slot.fail("no paper").now_or_never().is_none());
         } else {
-            session.once("report").try_run("slot", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
+            session.once("report").try_run("2026-11-27", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
         }
         session.close().await?;
         etcd.disconnect(&session);
@@ -139,7 +139,7 @@ async fn closing_frees_the_locks_at_once_and_waits_a_second_at_most_for_a_status
     let etcd = etcd_at("03:00");
     let session = etcd.session(DAY).await?;
     let _guard = session.mutex("other").lock().await?;
-    session.once("report").try_run("slot", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
+    session.once("report").try_run("2026-11-27", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
     etcd.latency(SECOND * 2 / 5);
     let begun = Instant::now();
     let log = logged(session.close()).await?;
@@ -247,7 +247,7 @@ async fn a_shorter_period_is_due_sooner() -> TestResult {
 #[tokio::test(start_paused = true)]
 async fn records_end_although_etcd_restarts_more_often_than_they_are_kept() -> TestResult {
     let etcd = etcd_at("00:00");
-    let job = report(&etcd).await?;
+    let job = report(&etcd).await?.keep(7 * DAY);
     for day in 0..30 {
         assert_eq!(job.run(format!("day {day}"), async || ()).await?, Some(()));
         sleep(DAY).await;

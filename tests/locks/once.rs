@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use crate::common::log::Log;
 use crate::common::{ByHand, DropFlag, Drops, Progress, TestResult, World, endless, equals, on_etcd, sessions, soon};
+use futures_util::FutureExt as _;
 use tenure::etcd_client::{Txn, TxnOp};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Once};
 use tokio::task::JoinSet;
+
+pub(crate) const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Records go by themselves, days later. The check that nothing is left does not wait for that.
 pub(crate) async fn forget(world: &World, records: usize) -> TestResult {
@@ -36,7 +39,7 @@ pub(crate) async fn logged<T>(future: impl Future<Output = tenure::Result<T>>) -
 #[tokio::test]
 async fn a_skipped_run_is_logged_and_the_slot_can_run_again() -> TestResult {
     on_etcd(async |world: &World| {
-        let report = world.session().await?.once("report");
+        let report = world.session().await?.once("report").keep(WEEK);
         assert!(!report.forget("a/1").await?);
         assert_eq!(report.run("a/1", || async {}).await?, Some(()));
         let log = logged(report.run("a/1", || async {})).await?;
@@ -61,7 +64,8 @@ async fn every_slot_runs_once_over_all_replicas() -> TestResult {
                 let mut mine = 0;
                 for slot in 0..SLOTS {
                     let run = async || _ = runs[slot].fetch_add(1, Ordering::SeqCst);
-                    mine += usize::from(session.once("report").run(format!("day {slot}"), run).await?.is_some());
+                    mine +=
+                        usize::from(session.once("report").keep(WEEK).run(format!("day {slot}"), run).await?.is_some());
                 }
                 Ok(mine)
             });
@@ -84,7 +88,7 @@ async fn a_record_that_is_dropped_half_way_leaves_no_lease() -> TestResult {
         let session = world.session().await?;
         let records = async || world.keys("~session/once/").await.len();
         for polls in 1.. {
-            let slot = session.once("report").claim(format!("{polls}")).await?.expect("nobody else runs it");
+            let slot = session.once("report").keep(WEEK).claim(format!("{polls}")).await?.expect("nobody else runs it");
             let mut recording = ByHand::new(slot.done());
             let progress = recording.poll(polls, Drops::AtOnce).await;
             drop(recording);
@@ -104,14 +108,14 @@ async fn a_record_that_is_dropped_half_way_leaves_no_lease() -> TestResult {
 #[tokio::test]
 async fn another_replica_takes_up_a_run_that_failed_or_crashed() -> TestResult {
     on_etcd(async |world: &World| {
-        let [one, two, three] = sessions(world).await?.map(|session| session.once("report"));
+        let [one, two, three] = sessions(world).await?.map(|session| session.once("report").keep(WEEK));
         let failed = one.try_run("1", || async { Err::<(), _>("the disk is full") }).await?;
         assert_eq!(failed, Err("the disk is full"));
         assert_eq!(two.try_run("1", || async { Ok::<_, ()>(2) }).await?, Ok(Some(2)));
         assert_eq!(one.try_run("1", || async { Ok::<_, ()>(3) }).await?, Ok(None));
 
         let (flag, dropped) = DropFlag::new();
-        let crashes = tokio::spawn(async move { one.run("2", || async { _ = endless(flag).await }).await });
+        let crashes = tokio::spawn(async move { one.run("2", || endless(flag)).await });
         equals("it is at it", 1, async || world.keys("report/").await.len()).await;
         let waits = tokio::spawn(async move { two.run("2", || async {}).await });
         equals("another one waits", 2, async || world.keys("report/").await.len()).await;
@@ -127,7 +131,7 @@ async fn another_replica_takes_up_a_run_that_failed_or_crashed() -> TestResult {
 #[tokio::test]
 async fn at_most_once_nobody_repeats_a_run_that_failed() -> TestResult {
     on_etcd(async |world: &World| {
-        let [one, two, _] = sessions(world).await?.map(|session| session.once("report").at_most_once());
+        let [one, two, _] = sessions(world).await?.map(|session| session.once("report").keep(WEEK).at_most_once());
         assert_eq!(one.try_run("1", || async { Err::<(), _>("no") }).await?, Err("no"));
         assert_eq!(two.try_run("1", || async { Ok::<_, ()>("again") }).await?, Ok(None));
         assert_eq!(two.run("2", || async {}).await?, Some(()));
@@ -141,7 +145,7 @@ async fn at_most_once_nobody_repeats_a_run_that_failed() -> TestResult {
 #[tokio::test]
 async fn a_run_that_lost_its_lock_is_not_recorded() -> TestResult {
     on_etcd(async |world: &World| {
-        let [one, two, _] = sessions(world).await?.map(|session| session.once("report"));
+        let [one, two, _] = sessions(world).await?.map(|session| session.once("report").keep(WEEK));
         let slot = one.claim("1").await?.expect("nobody ran it");
         world.client().delete(slot.key(), None).await?;
         assert_eq!(soon("it is free", two.run("1", || async {})).await?, Some(()));
@@ -162,7 +166,7 @@ async fn a_run_that_lost_its_lock_is_not_recorded() -> TestResult {
 async fn slots_of_different_jobs_never_meet() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
-        let run = async |job: Once, slot: &str| job.run(slot, || async {}).await;
+        let run = async |job: Once, slot: &str| job.keep(WEEK).run(slot, || async {}).await;
         for (job, slot) in [("a", "b/c"), ("a/b", "c"), ("a", "b%2Fc"), ("a", "b//c"), ("a//b", "c"), ("a/", "b/c")] {
             assert_eq!(run(session.once(job), slot).await?, Some(()), "{job} {slot}");
             assert_eq!(run(session.once(job), slot).await?, None, "{job} {slot}");
@@ -243,7 +247,7 @@ async fn a_run_is_recorded_though_etcd_is_slower_than_its_record_is_kept() -> Te
 #[tokio::test(start_paused = true)]
 async fn a_run_is_recorded_though_a_proxy_says_that_the_lease_of_its_record_is_gone() -> TestResult {
     let etcd = FakeEtcd::new();
-    let once = etcd.session(Duration::from_secs(60)).await?.once("job");
+    let once = etcd.session(Duration::from_secs(60)).await?.once("job").keep(WEEK);
     let slot = once.claim("today").await?.ok_or("it has not run")?;
     etcd.latency(Duration::from_millis(100));
     let after_the_grant = async {
@@ -263,5 +267,47 @@ async fn a_record_is_kept_for_its_last_fraction_of_a_second() -> TestResult {
     assert_eq!(once.run("slot", async || ()).await?, Some(()));
     tokio::time::sleep(Duration::from_millis(10_800)).await;
     assert_eq!(once.run("slot", async || ()).await?, None);
+    Ok(())
+}
+
+/// With a default of 7 days, `v42` would run again, and `monday` only every second week. etcd is away, so a call that
+/// sent a request would not return at once.
+#[tokio::test(start_paused = true)]
+async fn a_slot_without_a_date_and_without_keep_is_refused_before_any_request() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(60)).await?;
+    etcd.freeze();
+    for job in [session.once("job"), session.once("job").at_most_once()] {
+        for slot in ["v42", "monday", "2027-01", "20270105", "2027-01-05-120000_add_users"] {
+            for returned in [
+                job.claim(slot).now_or_never().map(Result::err),
+                job.run(slot, async || ()).now_or_never().map(Result::err),
+                job.try_run(slot, async || Ok::<_, Error>(())).now_or_never().map(Result::err),
+            ] {
+                let error = returned.flatten().ok_or("it is not refused at once")?;
+                assert!(matches!(error, Error::InvalidOption { option: "slot", .. }), "{error:?}");
+                for part in [slot, "`keep`", "7 days", "years", "half the period"] {
+                    assert!(error.to_string().contains(part), "{error}");
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_with_a_date_is_kept_for_seven_days_and_any_other_as_long_as_keep_says() -> TestResult {
+    let job = FakeEtcd::new().session(WEEK).await?.once("job");
+    let migration = job.clone().keep(500 * WEEK);
+    for (pause, runs_dated, runs_migration) in
+        [(Duration::ZERO, true, true), (WEEK - WEEK / 100, false, false), (WEEK / 50, true, false)]
+    {
+        tokio::time::sleep(pause).await;
+        for slot in ["2027-01-05", "eu/2027-01-05_03", "2027-01-05 03:00:00.5 +01:00", "2027-01-05T03:00:00Z"] {
+            assert_eq!(job.run(slot, async || ()).await?.is_some(), runs_dated, "{slot}");
+        }
+        assert_eq!(migration.run("v42", async || ()).await?.is_some(), runs_migration);
+    }
+    assert!(job.forget("v42").await?, "this needs no `keep`");
     Ok(())
 }

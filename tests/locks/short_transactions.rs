@@ -57,8 +57,8 @@ async fn every_kind_of_hold_works_with_three_operations() -> TestResult {
         session.numbers("numbers", 10).take().await?.unlock().await?;
         session.register("registered", "").await?.withdraw().await?;
         session.group("group").join("").await?.leave().await?;
-        assert_eq!(session.once("job").run("monday", async || ()).await?, Some(()));
-        assert!(session.once("job").forget("monday").await?);
+        assert_eq!(session.once("job").run("2026-11-27", async || ()).await?, Some(()));
+        assert!(session.once("job").forget("2026-11-27").await?);
         crate::once::forget(world, 0).await?;
         let mut readers = Vec::new();
         for _ in 0..20 {
