@@ -20,24 +20,30 @@ impl Wake for Canceller {
     }
 }
 
-/// Whether the work itself has cancelled its `ending` just before it returned.
+/// When the work itself has cancelled the token.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OwnShutdown {
     InLastPoll,
-    NotInLastPoll,
+    InEarlierPoll,
+    Never,
 }
 
-/// Awaits `work`, and notices whether it cancels `ending`.
-pub(crate) async fn notice<F: Future>(ending: &CancellationToken, work: F) -> (F::Output, OwnShutdown) {
+/// Awaits `work`, and notices whether it cancels `token`.
+pub(crate) async fn notice<F: Future>(token: &CancellationToken, work: F) -> (F::Output, OwnShutdown) {
     let canceller = Arc::new(Canceller::default());
-    let mut cancelled = pin!(ending.cancelled());
+    let mut cancelled = pin!(token.cancelled());
     let _ = cancelled.as_mut().poll(&mut Context::from_waker(&Waker::from(canceller.clone())));
     let mut work = pin!(work);
+    let mut own = OwnShutdown::Never;
     poll_fn(|context| {
-        let was_told = ending.is_cancelled();
+        let was_told = token.is_cancelled();
         let polled = work.as_mut().poll(context);
         let has_cancelled = !was_told && canceller.0.get() == Some(&thread::current().id());
-        let own = if has_cancelled { OwnShutdown::InLastPoll } else { OwnShutdown::NotInLastPoll };
+        own = match own {
+            OwnShutdown::Never if has_cancelled => OwnShutdown::InLastPoll,
+            OwnShutdown::Never => OwnShutdown::Never,
+            OwnShutdown::InLastPoll | OwnShutdown::InEarlierPoll => OwnShutdown::InEarlierPoll,
+        };
         polled.map(|output| (output, own))
     })
     .await

@@ -5,7 +5,7 @@
 //! 2. If the hold is lost, the work is dropped at once, and is never polled again.
 //! 3. If the work has to stop for another reason, its `ending` fires, and it is dropped after the grace period. However
 //!    short that is, the work is polled in it, unless it waits for its turn behind work that takes time.
-//! 4. Work that gets no `ending` cannot be told anything. It goes on in jeopardy, and whatever it returns counts.
+//! 4. Work that gets no `ending` cannot be told anything. It goes on in jeopardy, and its caller judges its output.
 //! 5. What can end the work is polled before the work, and outside tokio's budget. Busy work uses up that budget.
 //! 6. A panic ends only the work.
 //! 7. `ending` fires without the task of the work, which may compute or block its thread.
@@ -38,11 +38,22 @@ const LAST_TURN_TIMEOUT: Duration = Duration::from_millis(1);
 pub(crate) enum WorkEnd<T> {
     /// It returned by itself.
     Finished(T),
-    /// It returned after its `ending` had fired.
+    /// It returned after it was told to end.
     Heeded(T),
     /// The hold was lost, or the grace period was over. The work may not even have begun.
     Dropped,
     Panicked(Panic),
+}
+
+impl<T> WorkEnd<T> {
+    pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> WorkEnd<U> {
+        match self {
+            Self::Finished(output) => WorkEnd::Finished(change(output)),
+            Self::Heeded(output) => WorkEnd::Heeded(change(output)),
+            Self::Dropped => WorkEnd::Dropped,
+            Self::Panicked(panic) => WorkEnd::Panicked(panic),
+        }
+    }
 }
 
 /// What a panic has left.

@@ -8,8 +8,9 @@ use crate::common::{TestResult, World, on_etcd, soon, until};
 use crate::once::logged;
 use futures_util::future::try_join_all;
 use tenure::testing::FakeEtcd;
-use tenure::{Error, Once};
+use tenure::{Error, Once, Viewer};
 use tokio::sync::mpsc;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -204,5 +205,93 @@ async fn a_waiting_schedule_keeps_its_place_while_slots_pass() -> TestResult {
     sleep(25 * SECOND).await;
     held.unlock().await?;
     assert!(soon("it comes before the later caller", claiming).await??.is_some());
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug)]
+enum ShortForm {
+    Every,
+    At,
+}
+
+/// Runs the first slot until the shutdown, and returns whether it is done. If not, the next replica gets it at once.
+async fn is_done(
+    form: ShortForm,
+    grace: Duration,
+    work: impl AsyncFn(&CancellationToken) -> Result<(), &'static str>,
+) -> TestResult<bool> {
+    let (etcd, shutdown) = (FakeEtcd::new(), CancellationToken::new());
+    etcd.set_date(UNIX_EPOCH);
+    let job = report(&etcd).await?.grace(grace);
+    let work = async |_| work(&shutdown).await;
+    match form {
+        ShortForm::Every => job.every(HOUR, shutdown.clone(), work).await?,
+        ShortForm::At => job.at([UNIX_EPOCH], shutdown.clone(), work).await?,
+    }
+    let status = Viewer::new(etcd.client().await?).job("report").await?.ok_or("no status")?;
+    let begun = Instant::now();
+    let runs_again = report(&etcd).await?.claim_at([UNIX_EPOCH])?.next().await?.is_some();
+    assert!(begun.elapsed() < SECOND, "the shutdown uses up no try");
+    assert_eq!(status.done().is_none(), runs_again);
+    Ok(!runs_again)
+}
+
+/// Another task cancels the token while the work is at its third page.
+fn cancel_soon(shutdown: &CancellationToken) {
+    let shutdown = shutdown.clone();
+    tokio::spawn(async move {
+        sleep(SECOND * 5 / 2).await;
+        shutdown.cancel();
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_grace_period_ok_after_the_shutdown_is_no_success() -> TestResult {
+    let stops_half_way = async |shutdown: &CancellationToken| {
+        cancel_soon(shutdown);
+        shutdown.run_until_cancelled(sleep(10 * SECOND)).await;
+        Ok(())
+    };
+    let computes_meanwhile = async |shutdown: &CancellationToken| {
+        std::thread::scope(|scope| drop(scope.spawn(|| shutdown.cancel())));
+        Ok(())
+    };
+    for form in [ShortForm::Every, ShortForm::At] {
+        assert!(!is_done(form, Duration::ZERO, stops_half_way).await?, "{form:?}");
+        assert!(!is_done(form, Duration::ZERO, computes_meanwhile).await?, "{form:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_finishes_in_the_grace_period_is_done_unless_it_fails() -> TestResult {
+    for form in [ShortForm::Every, ShortForm::At] {
+        for result in [Ok(()), Err("it has stopped early")] {
+            let work = async |shutdown: &CancellationToken| {
+                cancel_soon(shutdown);
+                sleep(10 * SECOND).await;
+                result
+            };
+            assert_eq!(is_done(form, 60 * SECOND, work).await?, result.is_ok(), "{form:?}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_cancels_the_shutdown_itself_is_done_without_a_grace_period() -> TestResult {
+    for form in [ShortForm::Every, ShortForm::At] {
+        for needs_last_poll in [false, true] {
+            let work = async |shutdown: &CancellationToken| {
+                sleep(SECOND).await;
+                shutdown.cancel();
+                if needs_last_poll {
+                    yield_now().await;
+                }
+                Ok(())
+            };
+            assert!(is_done(form, Duration::ZERO, work).await?, "{form:?}, {needs_last_poll}");
+        }
+    }
     Ok(())
 }
