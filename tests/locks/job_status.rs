@@ -218,6 +218,69 @@ async fn a_slot_that_was_interrupted_and_never_tried_again_is_named() -> TestRes
     Ok(())
 }
 
+/// Returns the time of day of each slot that a warning names as not succeeded.
+fn unfinished_in(warnings: &[String]) -> Vec<&str> {
+    let unfinished = warnings.iter().filter(|warning| warning.contains("has not succeeded before the next one"));
+    unfinished.filter_map(|warning| Some(&warning.split_once("slot=2021-11-27T")?.1[..5])).collect()
+}
+
+/// Its lock stays until its lease expires, and the others report the later slots meanwhile.
+#[tokio::test(start_paused = true)]
+async fn the_slot_of_a_killed_replica_is_named_once_although_later_ones_were_missed() -> TestResult {
+    for replicas in [1, 3] {
+        let etcd = etcd_at("03:00");
+        let killed = etcd.session(3 * HOUR + 30 * MINUTE).await?;
+        let _slot = killed.once("report").claim_every(HOUR)?.next().await?.ok_or("no slot")?;
+        etcd.disconnect(&killed);
+        let (begun, warnings) = run_for(&etcd, replicas, HOUR, 5 * HOUR + MINUTE, async |_| {}).await?;
+        assert_eq!(begun, ["06:00", "07:00", "08:00"].map(time));
+        assert_eq!(unfinished_in(&warnings), ["03:00"], "{warnings:?}");
+        let missed: Vec<_> = warnings.iter().filter(|warning| !warning.contains("WARN")).collect();
+        assert_eq!(missed, ["04:00-05:00", "05:00-06:00"]);
+        assert_eq!(status(etcd.client().await?).await?.given_up(), Some(time("05:00")));
+    }
+    Ok(())
+}
+
+/// A slot that runs at most once is given up by its failure, which its replica logs.
+#[tokio::test(start_paused = true)]
+async fn a_long_run_that_fails_after_missed_slots_is_named_unless_it_was_given_up() -> TestResult {
+    for (is_only_try, expected) in [(false, &["03:00"][..]), (true, &[])] {
+        let etcd = etcd_at("03:00");
+        let job = report(&etcd).await?;
+        let job = if is_only_try { job.at_most_once() } else { job };
+        let (_, slot) = job.claim_every(HOUR)?.next().await?.ok_or("no slot")?;
+        sleep(3 * HOUR + MINUTE).await;
+        slot.fail("no paper").await;
+        job.run("2021-11-20", || async {}).await?;
+        let (_, warnings) = run_for(&etcd, 2, HOUR, 2 * HOUR, async |_| {}).await?;
+        assert_eq!(unfinished_in(&warnings), expected);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slot_without_tries_left_is_not_named_again_after_missed_slots() -> TestResult {
+    let etcd = etcd_at("03:00");
+    let failing = report(&etcd).await?.every(HOUR, CancellationToken::new(), async |_| Err("no paper"));
+    assert!(timeout(10 * MINUTE, failing).await.is_err());
+    let by_hand = etcd.session(DAY).await?.mutex("report").lock().await?;
+    assert_eq!(run_for(&etcd, 2, HOUR, 2 * HOUR, async |_| {}).await?.1, ["04:00-05:00"]);
+    by_hand.unlock().await?;
+    assert_eq!(run_for(&etcd, 2, HOUR, MINUTE, async |_| {}).await?, (vec![time("05:00")], vec![]));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missed_slot_that_has_failed_by_hand_is_named_only_as_missed() -> TestResult {
+    let etcd = etcd_at("03:00");
+    run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?;
+    sleep(3 * HOUR).await;
+    report(&etcd).await?.claim("2021-11-27T05:00:00Z").await?.ok_or("no slot")?.fail("no paper").await;
+    assert_eq!(run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?.1, ["04:00-06:00"]);
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_longer_period_repeats_no_slot() -> TestResult {
     // Without a status, as after older replicas; and after a break in which all records have expired.
