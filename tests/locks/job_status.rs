@@ -547,3 +547,29 @@ async fn a_schedule_that_lives_on_looks_for_runs_by_hand_after_each_gap() -> Tes
     }
     Ok(())
 }
+
+/// Everybody who can open the page of `tenure serve` reads the status. The long error is cut inside of its password.
+#[tokio::test(start_paused = true)]
+async fn the_status_masks_the_user_and_password_of_a_url() -> TestResult {
+    const ERROR: &str = "postgres://app:SECRET@db/bills has refused me@example.com";
+    const MASKED: &str = "postgres://***@db/bills has refused me@example.com";
+    let etcd = etcd_at("03:00");
+    let job = report(&etcd).await?.at_most_once();
+    let stored = async || -> TestResult<String> {
+        let key = etcd.client().await?.get("~session/job/report", None).await?;
+        assert!(!key.kvs()[0].value_str()?.contains("SEC"));
+        Ok(status(etcd.client().await?).await?.last_try().and_then(|last| last.error()).ok_or("no error")?.to_owned())
+    };
+
+    job.clone().at([time("03:00")], CancellationToken::new(), async |_| Err(ERROR)).await?;
+    assert_eq!(stored().await?, MASKED);
+
+    let panics = async |_| -> TestResult { panic!("{ERROR}") };
+    job.claim_at([time("03:10")])?.run(CancellationToken::new(), panics).await?;
+    assert_eq!(stored().await?, Error::Panicked { message: MASKED.to_owned() }.to_string());
+
+    let preface = " ".repeat(500 - "postgres://app:SEC".len());
+    job.claim("2021-11-27").await?.ok_or("no slot")?.fail(format!("{preface}{ERROR}")).await;
+    assert_eq!(stored().await?, format!("{preface}{MASKED}")[..500]);
+    Ok(())
+}
