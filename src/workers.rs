@@ -1,4 +1,4 @@
-//! Keeps a task that blocks one worker of a tokio runtime from stopping the sessions, while other workers are free.
+//! Keeps a task that blocks one worker of a tokio runtime from stopping the sessions.
 //!
 //! tokio lets two things wait for a worker that is blocked:
 //!
@@ -7,7 +7,10 @@
 //! 2. The task that this worker has woken or spawned last, in the blocking task or just before it.
 //!    [`share_woken_task`] lets another worker take it.
 //!
-//! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger.
+//! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger,
+//! but a [`spare`] thread.
+
+pub(crate) mod spare;
 
 use std::sync::{Arc, Mutex, Weak};
 use std::thread::{self, ThreadId};

@@ -32,15 +32,7 @@ async fn isolated(etcd: &Etcd, ttl: Duration) -> TestResult<Session> {
 /// The threads of isolated sessions in this process.
 #[cfg(target_os = "linux")]
 fn threads() -> usize {
-    threads_named("tenure-renewal")
-}
-
-#[cfg(target_os = "linux")]
-fn threads_named(wanted: &str) -> usize {
-    use std::fs;
-    let tasks = fs::read_dir("/proc/self/task").expect("it is there");
-    let names = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
-    names.filter(|name| name.trim() == wanted).count()
+    common::threads_named("tenure-renewal")
 }
 
 /// Every worker is blocked for three times the TTL, beside a session as it is by default.
@@ -226,7 +218,7 @@ async fn thread_and_connection_end_with_the_session() -> TestResult {
 fn the_sessions_of_a_runtime_share_one_thread_that_ends_with_the_last() -> TestResult {
     let outer = runtime(1);
     let _alone = outer.block_on(THREADS.write());
-    let nudgers = async |count| equals("threads", count, async || threads_named("tenure-nudger")).await;
+    let nudgers = async |count| equals("threads", count, async || common::threads_named("tenure-nudger")).await;
     let etcd = outer.block_on(Etcd::start())?;
     let _with_one_worker = outer.block_on(etcd.session(LONG))?;
     let inner = runtime(2);

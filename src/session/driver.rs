@@ -45,6 +45,10 @@ use crate::workers::share_woken_task;
 /// A request without an answer for so long may be lost. A new call then sends its own.
 const LOST_REQUEST_THRESHOLD: Duration = Duration::from_millis(200);
 
+/// For so long, ticks on the spare thread leave a place that was given up. On one CPU, that thread can interrupt a
+/// caller who is about to take the place over.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// What is left to do when the mutex is unlocked.
 #[derive(Default)]
 struct Deferred {
@@ -150,11 +154,11 @@ impl Core {
         }
         self.report_under(Some(&place.lease), |running| {
             running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
+            running.given_up_until = self.spare.is_some().then(|| Instant::now() + TAKE_OVER_TIMEOUT);
         });
-        // This task runs on the caller's thread, when the caller waits. If the caller blocks, the next tick comes
-        // first.
+        // This task runs on the caller's thread, when the caller waits. If the caller blocks, a tick comes first.
         let core = self.clone();
-        self.spawn(async move {
+        self.spawn_behind_caller(async move {
             core.report(RunningEngine::release_given_up);
         });
     }

@@ -4,7 +4,7 @@ mod supervisor;
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use http::{Request, Response};
@@ -26,6 +26,7 @@ use super::login::hanging::HangingToken;
 use super::times::RETRY_INTERVAL;
 use crate::error::unsent;
 use crate::sync::lock;
+use crate::workers::spare::SpareThread;
 
 /// How often a request goes to another member because nothing of it was sent.
 const MOST_RESENDS: u32 = 3;
@@ -42,6 +43,9 @@ struct SharedLinks {
     term_in_use: Arc<Mutex<TermInUse>>,
     /// Connections end with the runtime in which they begin. Requests may come from others.
     runtime: Handle,
+    /// Takes the place of a runtime with one worker. The first search asks for it: if the system allows only one more
+    /// thread, that has to read the connect options.
+    spare: OnceLock<Option<SpareThread>>,
 }
 
 /// The newest search, and the given endpoints with which it began.
@@ -87,11 +91,14 @@ impl Links {
             hanging_token: Arc::default(),
             term_in_use: Arc::default(),
             runtime: Handle::current(),
+            spare: OnceLock::new(),
         }))
     }
 
+    /// Returns the runtime for the tasks of connections.
     pub(super) fn runtime(&self) -> &Handle {
-        &self.0.runtime
+        let SharedLinks { runtime, spare, .. } = &*self.0;
+        spare.get_or_init(|| SpareThread::of(runtime)).as_ref().map_or(runtime, SpareThread::runtime)
     }
 
     #[cfg(test)]

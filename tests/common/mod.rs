@@ -17,6 +17,7 @@ pub(crate) mod secured;
 pub(crate) mod tools;
 mod tries;
 pub(crate) mod web_proxy;
+pub(crate) mod worker;
 
 use std::fmt::Debug;
 use std::future::ready;
@@ -416,6 +417,15 @@ pub(crate) async fn disable_auth(world: &World) -> TestResult {
     equals("leases", 0, async || reply(async || leases.clone().leases().await).await.leases().len()).await;
     root.auth_disable().await?;
     Ok(())
+}
+
+/// Counts the threads of this process that have this name.
+#[cfg(target_os = "linux")]
+pub(crate) fn threads_named(wanted: &str) -> usize {
+    use std::fs;
+    let tasks = fs::read_dir("/proc/self/task").expect("it is there");
+    let names = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
+    names.filter(|name| name.trim() == wanted).count()
 }
 
 /// What an HTTP server answers.

@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod blocked_worker;
 mod cancel_safety;
 mod close;
 mod crowd;

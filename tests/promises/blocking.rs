@@ -17,8 +17,16 @@ use tokio_util::task::TaskTracker;
 
 use crate::calls::{Call, Kind};
 use crate::common::{IfFree as _, LONG, TestResult, soon, until};
-use crate::stage::{Options, Order, Run, Running, SECOND, Stage, USUAL, on_workers};
+use crate::stage::{Exception, Options, Order, Run, Running, SECOND, Stage, USUAL, on_workers};
 use crate::working::{without_ending, without_moves, without_work};
+
+/// Tests a row with two workers, and with the one that tokio starts on one CPU.
+fn on_two_workers_and_one(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
+    for workers in [2, 1] {
+        println!("workers: {workers}");
+        on_workers(exception, Options { workers, ..options }, &cell);
+    }
+}
 
 /// The work gets its order first, so that it blocks in the poll in which it begins.
 async fn start_blocking(stage: &Stage, order: Order) -> (Running, Run) {
@@ -39,7 +47,7 @@ async fn is_renewed(stage: Stage, order: Order) {
 
 #[test]
 fn the_lease_is_renewed_while_work_blocks_from_its_start() {
-    on_workers(without_work, USUAL, async |stage| is_renewed(stage, Order::Block).await);
+    on_two_workers_and_one(without_work, USUAL, async |stage| is_renewed(stage, Order::Block).await);
 }
 
 #[test]
@@ -115,7 +123,7 @@ fn work_that_blocks_hears_of_the_shutdown() {
 
 #[test]
 fn work_that_blocks_hears_of_a_loss() {
-    on_workers(without_ending, USUAL, async |stage| {
+    on_two_workers_and_one(without_ending, USUAL, async |stage| {
         let (_running, run) = start_blocking(&stage, Order::Block).await;
         for key in stage.keys().await {
             stage.client.clone().delete(key, None).await.unwrap();
@@ -127,7 +135,7 @@ fn work_that_blocks_hears_of_a_loss() {
 
 #[test]
 fn work_that_blocks_hears_that_its_hold_has_to_move() {
-    on_workers(without_moves, Options { count: 2, ..USUAL }, async |stage| {
+    on_two_workers_and_one(without_moves, Options { count: 2, ..USUAL }, async |stage| {
         // One of two partitions moves to another replica, and a leadership to a better one.
         let is_divided = stage.call.kind == Kind::Partitions;
         let _running = stage.start();

@@ -12,7 +12,7 @@ use tenure::etcd_client::{Client, GetOptions};
 use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{
     Election, FencingToken, Group, Mutex, NumberPool, Once, Partitions, ReentrantMutex, RwLock, Semaphore, Session,
-    Viewer,
+    SessionBuilder, Viewer,
 };
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
@@ -69,8 +69,8 @@ pub(crate) fn everywhere(exception: Exception, options: Options, cell: impl Asyn
     });
 }
 
-/// Tests a row on a real etcd. Each replica has a runtime with two workers, where nothing else happens. The cell itself
-/// runs on another runtime, so it wakes neither of them.
+/// Tests a row on a real etcd. Each replica has a runtime with its own workers, where nothing else happens. The cell
+/// itself runs on another runtime, so it wakes none of them.
 pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl AsyncFn(Stage)) {
     // The cells of the small rows wait for renewals. Those of a large one would only take the processor from each
     // other.
@@ -81,11 +81,17 @@ pub(crate) fn on_workers(exception: Exception, options: Options, cell: impl Asyn
         let endpoints = etcd.endpoints();
         let etcd = Arc::new(Backend::Real(etcd));
         let passes = async |call| {
-            let workers = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+            let workers = Builder::new_multi_thread().worker_threads(options.workers).enable_all().build().unwrap();
             // This client has one connection for good, so nothing gets round one that waits for the blocked worker.
-            let connecting = Client::connect(endpoints.clone(), None);
-            let opening =
-                async { Session::builder(connecting.await.unwrap()).ttl(TTL).patience(LONG).open().await.unwrap() };
+            // A lone worker needs the built-in connection.
+            let endpoints = endpoints.clone();
+            let opening = async move {
+                let builder = match options.workers {
+                    1 => SessionBuilder::connect(endpoints),
+                    _ => Session::builder(Client::connect(endpoints, None).await.unwrap()),
+                };
+                builder.ttl(TTL).patience(LONG).open().await.unwrap()
+            };
             let session = workers.spawn(opening).await.unwrap();
             let mut stage = Stage::with(session, etcd.clone(), call, options).await;
             stage.runtime = workers.handle().clone();
@@ -138,6 +144,8 @@ pub(crate) struct Options {
     pub(crate) namespace: &'static str,
     /// How many bytes are added to the name.
     pub(crate) padding: usize,
+    /// Of each runtime in [`on_workers`].
+    pub(crate) workers: usize,
 }
 
 /// No test sees the end of a slot with this period.
@@ -152,6 +160,7 @@ pub(crate) const USUAL: Options = Options {
     job: |job| job,
     namespace: "",
     padding: 0,
+    workers: 2,
 };
 
 /// One call, and the etcd that it talks to.

@@ -8,8 +8,10 @@ use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tokio::time::sleep;
+
 use crate::engine::batch::Batch;
-use crate::engine::messages::Request;
+use crate::engine::messages::{Request, TICK_INTERVAL};
 use crate::session::core::Core;
 use crate::sync::lock;
 use crate::workers::share_woken_task;
@@ -26,10 +28,18 @@ impl Core {
         let is_first = collected.len() == 1;
         drop(collected);
         if is_first {
-            self.spawn(self.clone().send_collected());
+            self.spawn_behind_caller(self.clone().send_collected());
             // This puts it behind the tasks that are ready. After `yield_now`, it would wait for a thread that may be
             // blocked.
             share_woken_task();
+            if self.spare.is_some() {
+                // The caller may block the only worker instead.
+                let sending = self.clone().send_collected();
+                self.spawn(async move {
+                    sleep(TICK_INTERVAL).await;
+                    sending.await;
+                });
+            }
         }
     }
 

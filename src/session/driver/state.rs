@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::view::PlaceView;
 use crate::clock::Moment;
@@ -62,11 +63,20 @@ pub(crate) struct RunningEngine {
     /// Waiters whose callers have just given up, by their names. New calls can take them over until a task releases
     /// them.
     pub(crate) given_up: HashMap<Box<str>, VecDeque<Arc<PlaceView>>>,
+    /// No tick releases them before this time.
+    pub(crate) given_up_until: Option<Instant>,
 }
 
 impl RunningEngine {
     pub(super) fn new(lease: Arc<Lease>, engine: Engine) -> Self {
-        Self { lease, engine, views: HashMap::new(), questions: HashMap::new(), given_up: HashMap::new() }
+        Self {
+            lease,
+            engine,
+            views: HashMap::new(),
+            questions: HashMap::new(),
+            given_up: HashMap::new(),
+            given_up_until: None,
+        }
     }
 
     pub(super) fn needs_tick(&self) -> bool {
@@ -74,7 +84,9 @@ impl RunningEngine {
     }
 
     pub(super) fn tick(&mut self) {
-        self.release_given_up();
+        if self.given_up_until.is_none_or(|until| until <= Instant::now()) {
+            self.release_given_up();
+        }
         self.engine.tick();
     }
 

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::evidence::{self, SECRET_LENGTH};
 use crate::sync::lock;
+use crate::workers::spare::run_blocking;
 
 /// A reaper can remove a new file before it is locked. Then the owner makes another.
 const MAX_CREATE_TRIES: usize = 5;
@@ -89,7 +89,7 @@ pub(super) async fn on_disk<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    timeout(limit, spawn_blocking(work)).await??
+    timeout(limit, run_blocking(work)).await??
 }
 
 /// Removes the file of a lease that etcd does not know any more. If that fails, the next reaper removes it.

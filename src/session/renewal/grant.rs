@@ -6,7 +6,6 @@ use std::time::Duration;
 use etcd_client::{self, LeaseGrantOptions};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 use super::Renewer;
@@ -15,6 +14,7 @@ use crate::clock::Moment;
 use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
 use crate::session::lease::file::LeaseFile;
 use crate::session::lease::{Lease, random_id, times};
+use crate::workers::spare::run_blocking;
 
 /// Users filter by this target.
 pub(super) const TARGET: &str = "tenure::session::renewal";
@@ -41,7 +41,7 @@ impl WantedLease {
     /// Removes its file, on a thread that may wait for the disk.
     pub(super) fn give_up(self) {
         if let Some(file) = self.file {
-            spawn_blocking(move || drop(file));
+            drop(run_blocking(move || drop(file)));
         }
     }
 }

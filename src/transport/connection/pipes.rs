@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use tokio::io::DuplexStream;
-use tokio::task::JoinHandle;
 use tokio_util::either::Either;
 use tower::BoxError;
+
+use crate::workers::spare;
 
 /// Gets the address, and the socket's `TCP_USER_TIMEOUT`.
 pub(crate) type Dialler = fn(SocketAddr, Option<Duration>) -> BoxFuture<'static, io::Result<DuplexStream>>;
@@ -28,6 +29,11 @@ pub(crate) async fn instead_of<Io>(
 }
 
 /// A second thread would race with the simulation.
-pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    if DIALLER.get().is_some() { tokio::spawn(async { work() }) } else { tokio::task::spawn_blocking(work) }
+pub(crate) fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> BoxFuture<'static, io::Result<T>> {
+    match DIALLER.get() {
+        None => spare::run_blocking(work),
+        Some(_) => tokio::spawn(async { work() }).map_err(io::Error::other).boxed(),
+    }
 }

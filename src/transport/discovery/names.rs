@@ -3,14 +3,13 @@
 use std::collections::HashMap;
 use std::future::ready;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::Uri;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Endpoint;
@@ -20,13 +19,17 @@ use crate::error::{said, shows_wrong_setting};
 use crate::printable::masked;
 use crate::sync::lock;
 use crate::transport::connection::link::{Link, unreachable};
+use crate::workers::spare::run_blocking;
 
 /// Returns all addresses of a host, with the given port.
 pub(crate) type Lookup = Arc<dyn Fn(String, u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> + Send + Sync>;
 
 /// Asks the system, which may ask a name server.
 pub(crate) fn system() -> Lookup {
-    Arc::new(|host, port| async move { Ok(lookup_host((host, port)).await?.collect()) }.boxed())
+    Arc::new(|host, port| match host.parse() {
+        Ok(ip) => ready(Ok(vec![SocketAddr::new(ip, port)])).boxed(),
+        Err(_) => async move { Ok(run_blocking(move || (host, port).to_socket_addrs()).await??.collect()) }.boxed(),
+    })
 }
 
 const HIDDEN: &str = "***";

@@ -8,8 +8,6 @@ use futures_util::FutureExt;
 use http::{Response, Uri};
 use tokio::sync::mpsc;
 use tokio::task::JoinError;
-#[cfg(not(feature = "_simulation"))]
-use tokio::task::spawn_blocking;
 use tonic::body::Body;
 use tonic::transport::{Endpoint, channel::Change};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
@@ -19,8 +17,10 @@ use super::last_good::{Earlier, LastGood, Outcome};
 use crate::error::{self, explain, explain_tls_options};
 use crate::printable::{masked, printable};
 #[cfg(feature = "_simulation")]
-use crate::transport::connection::pipes::spawn_blocking;
+use crate::transport::connection::pipes::run_blocking;
 use crate::transport::warnings::LoggedCauses;
+#[cfg(not(feature = "_simulation"))]
+use crate::workers::spare::run_blocking;
 
 /// Where the connect options come from.
 #[derive(Clone)]
@@ -79,7 +79,7 @@ impl Settings {
             Ok(Arc::new(Valid { endpoints: build(&endpoints, &options)?, options }))
         };
         // Files are read, by the function or for the system's certificates.
-        let read = async || spawn_blocking(read).await.unwrap_or_else(|error| Err(io::Error::other(error).into()));
+        let read = async || run_blocking(read).await?;
         match self.valid.get("reading the connect options", Earlier::Usable, read).await? {
             Outcome::New(valid) => {
                 self.failures.clear();

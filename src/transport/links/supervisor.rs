@@ -36,7 +36,7 @@ impl Links {
             hanging_token: self.0.hanging_token.clone(),
             endpoints,
         };
-        let search = self.0.runtime.spawn(async move {
+        let search = self.runtime().spawn(async move {
             let found = supervisor.route.find(&supervisor.endpoints, old.as_ref().map(|old| &old.link)).await;
             let link = found.map_err(|status| Failed::new(most_telling(status, earlier), old.clone()))?;
             if let Some(old) = old {
