@@ -96,14 +96,20 @@ async fn the_end_of_the_runtime_stops_the_renewals_and_releases_nothing() -> Tes
     let _counted = THREADS.read().await;
     let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
     let mut holds = Vec::new();
-    for n in 0..10 {
+    for n in 0..8 {
+        // tokio drops older tasks first, and shards them by their ids.
+        let (give, given) = oneshot::channel();
+        worker.spawn(async move {
+            let _owned = given.await;
+            pending::<()>().await;
+        });
+        for _ in 0..n {
+            worker.spawn(async {});
+        }
         let guard = connect(&worker, &etcd, TTL).await?.mutex(format!("lock-{n}")).lock().await?;
         holds.push((guard.key().to_owned(), guard.deadline()));
         let slow = SlowDrop(guard.key().to_owned(), etcd.client().await?, tokio::runtime::Handle::current());
-        worker.spawn(async move {
-            let _owned = (guard, slow);
-            pending::<()>().await;
-        });
+        assert!(give.send((guard, slow)).is_ok());
     }
     let outliving = connect(&worker, &etcd, TTL).await?;
     worker.shut_down().await;
