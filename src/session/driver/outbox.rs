@@ -33,21 +33,29 @@ impl Core {
             // blocked.
             share_woken_task();
             if self.spare.is_some() {
-                // The caller may block the only worker instead.
-                let sending = self.clone().send_collected();
-                self.spawn(async move {
-                    sleep(TICK_INTERVAL).await;
-                    sending.await;
-                });
+                self.spawn(self.clone().send_if_blocked());
             }
         }
     }
 
     async fn send_collected(self: Arc<Self>) {
-        let outbox = &self.driver.outbox;
-        let requests = take(&mut *lock(&outbox.collected));
-        for batch in Batch::pack(requests, outbox.limit.load(Relaxed)) {
+        for batch in self.take_collected() {
+            // A reply on the spare thread would wake its callers one by one, and their next batches would be tiny.
+            self.spawn_behind_caller(self.begin_call(batch));
+        }
+    }
+
+    /// Sends the requests if the caller blocks the only worker.
+    async fn send_if_blocked(self: Arc<Self>) {
+        sleep(TICK_INTERVAL).await;
+        for batch in self.take_collected() {
             self.launch(batch);
         }
+    }
+
+    fn take_collected(&self) -> Vec<Batch> {
+        let outbox = &self.driver.outbox;
+        let requests = take(&mut *lock(&outbox.collected));
+        Batch::pack(requests, outbox.limit.load(Relaxed))
     }
 }

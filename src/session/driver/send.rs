@@ -24,9 +24,14 @@ use crate::telemetry::hex;
 
 impl Core {
     pub(super) fn launch(self: &Arc<Self>, batch: Batch) {
+        self.spawn(self.begin_call(batch));
+    }
+
+    /// Counts a call as on its way, and returns its task.
+    pub(super) fn begin_call(self: &Arc<Self>, batch: Batch) -> impl Future<Output = ()> + Send + use<> {
         self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
-        self.spawn(async move {
+        async move {
             let outcome = core.call_in_own_task(core.send(&batch)).await;
             core.driver.outbox.calls.fetch_sub(1, Relaxed);
             let error = match outcome {
@@ -41,7 +46,7 @@ impl Core {
             if let Some(reply) = core.closing.run_until_cancelled(judging).await {
                 core.deliver(&batch, reply);
             }
-        });
+        }
     }
 
     async fn send(&self, batch: &Batch) -> Result<BatchReply, etcd_client::Error> {
