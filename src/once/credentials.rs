@@ -44,12 +44,14 @@ fn is_surely_past_host(piece: &str) -> bool {
     host_of(piece).is_some_and(|host| host.contains(['.', ':']) || has_query || piece.contains('"'))
 }
 
-/// Returns the host and port with which `piece` begins, if more follows them. `app:pass/word` has none.
+/// Returns the host and port with which `piece` begins, if more follows them. `app:pass/word` has none, and neither has
+/// `app:2024#Winter`.
 fn host_of(piece: &str) -> Option<&str> {
     let (host, _) = piece.split_once(AFTER_HOST)?;
-    let is_ipv6 = host.starts_with('[');
-    let has_password = host.split_once(':').is_some_and(|(name, port)| name.is_empty() || port.parse::<u16>().is_err());
-    (is_ipv6 || !has_password).then_some(host)
+    let Some((name, port)) = host.split_once(':').filter(|_| !host.starts_with('[')) else { return Some(host) };
+    let rest = &piece[host.len()..];
+    let goes_on_as_url = rest.starts_with(['/', '"']) || rest.contains('=') || name.contains('.');
+    (!name.is_empty() && port.parse::<u16>().is_ok() && goes_on_as_url).then_some(host)
 }
 
 #[cfg(test)]
@@ -63,7 +65,8 @@ mod tests {
         let usual = ["app:SECRET", "ghp_TOKEN", ":SECRET", "app:", "me@example.com:SECRET", "größe:東京", ":12/34"];
         let unescaped = ["app:p@ss", "app:a:b", "app:a/b+c==", "app:/a", "app:p@s/s:w@d", "app:#a?b,c\"d", "app:@@"];
         let hosts = ["db", "db:5432/a", "[::1]/a", "db/a?user=b@c", "db:5432/a@b", "db.example.com/@a", "db for a@b.c"];
-        for credentials in usual.into_iter().chain(unescaped) {
+        let like_ports = ["app:2024#Winter", "app:7?kQz9", "app:42;abc", "app:1,xY"];
+        for credentials in usual.into_iter().chain(unescaped).chain(like_ports) {
             for host in hosts {
                 let text = format!("no answer from postgres://{credentials}@{host}: refused");
                 assert_eq!(without_credentials(&text), format!("no answer from postgres://***@{host}: refused"));
