@@ -11,7 +11,7 @@ use common::worker::OneWorker;
 use common::{LONG, TestResult, equals, soon, until};
 use tenure::etcd_client::{Client, PutOptions};
 use tenure::testing::Etcd;
-use tenure::{Health, Loss, Session, SessionBuilder, connect_client, connect_options};
+use tenure::{Health, Loss, Role, Session, SessionBuilder, connect_client, connect_options};
 use tokio::sync::{RwLock, oneshot, watch};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -121,6 +121,37 @@ async fn the_end_of_the_runtime_stops_the_renewals_and_releases_nothing() -> Tes
         assert!(is_there || deadline.has_passed(), "a lock was released");
     }
     equals("the leases expire", Vec::new(), async || leases(&etcd).await).await;
+    Ok(())
+}
+
+/// A watchdog returns from `main`, or gives the runtime up. The worker cannot drop the session's tasks.
+#[tokio::test]
+async fn the_end_of_the_runtime_stops_the_renewals_although_its_worker_hangs() -> TestResult {
+    let _counted = THREADS.read().await;
+    let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
+    let session = connect(&worker, &etcd, TTL).await?;
+    let leader = worker.lead_and_block(&session, "e").await;
+    let deadline = leader.term.deadline();
+    drop(worker);
+    let _next = soon("another one leads", etcd.session(LONG).await?.election("e").campaign("rival")).await?;
+    assert!(deadline.has_passed() && !leader.term.is_valid());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_borrow_of_the_role_costs_no_lease() -> TestResult {
+    let _counted = THREADS.read().await;
+    let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
+    let session = connect(&worker, &etcd, TTL).await?;
+    let guard = session.mutex("lock").lock().await?;
+    let mut role = session.election("e").role();
+    let _borrowed = soon("nobody leads", role.wait_for(|role| *role == Role::Following(None))).await?;
+    let _term = etcd.session(LONG).await?.election("e").campaign("rival").await?;
+    for _ in 0..2 {
+        let deadline = guard.deadline();
+        until("the lease would have ended", async || deadline.has_passed()).await;
+    }
+    assert!(guard.is_valid());
     Ok(())
 }
 

@@ -3,7 +3,8 @@
 //! 1. Only a multi-threaded runtime with one worker gets it. If several workers hang, or a `current_thread` runtime
 //!    does, the renewals have to stop.
 //! 2. All such runtimes share one thread. It ends when nobody has it any more, and its last task has ended.
-//! 3. A task that is [lent](SpareThread::spawn_for) to it still ends with its own runtime.
+//! 3. A task that is [lent](SpareThread::spawn_for) to it still ends with its own runtime. Only the worker drops a
+//!    runtime's tasks, so the renewals also [watch](until_abandoned) for a shutdown while it hangs.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::sync::lock;
@@ -127,6 +128,20 @@ impl Drop for LentTask {
 /// Returns whether `runtime` is dropping its tasks, or has done so.
 pub(crate) fn is_shutting_down(runtime: &Handle) -> bool {
     runtime.spawn(async {}).now_or_never().is_some_and(|ended| ended.is_err())
+}
+
+/// Completes when `runtime` was shut down while its worker hangs, two intervals later at most.
+pub(crate) async fn until_abandoned(runtime: &Handle, interval: Duration) {
+    loop {
+        sleep(interval).await;
+        let mut turn = runtime.spawn(async {});
+        while timeout(interval, &mut turn).await.is_err() {
+            // The pool of blocking threads closes without the worker.
+            if runtime.spawn_blocking(|| {}).now_or_never().is_some_and(|ended| ended.is_err()) {
+                return;
+            }
+        }
+    }
 }
 
 /// Begins `work` on a thread that may block.
