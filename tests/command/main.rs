@@ -8,6 +8,7 @@ mod cli_groups;
 mod elect;
 mod escaping;
 mod examples;
+mod failed;
 mod fleet;
 mod gate;
 mod guide;

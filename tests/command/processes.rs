@@ -26,6 +26,7 @@ pub(crate) const PATIENT: &str = "--dial-timeout=60s --command-timeout=60s";
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum End {
     ByItself,
+    Failure,
     CommandKilled,
     Sigterm,
     Revocation,
@@ -107,14 +108,14 @@ async fn signal(signal: &str, process: &str) -> TestResult {
 async fn cell(world: &World, end: End, left: Left) -> TestResult {
     let name = format!("{end:?}-{left:?}");
     // Each row and each column has every kind of hold.
-    let hold = ["lock NAME", "elect NAME value", "once NAME monday", "lock --number=1 NAME"];
+    let hold = ["lock NAME", "elect NAME value", "once NAME 2026-11-27", "lock --number=1 NAME"];
     let hold = hold[(end as usize + left as usize) % hold.len()].replace("NAME", &name);
     let ttl = if matches!(end, End::Outage | End::TenureStopped) { "10s" } else { "120s" };
-    let is_told = matches!(end, End::CommandKilled | End::Sigterm | End::Revocation);
+    let is_told = matches!(end, End::Failure | End::CommandKilled | End::Sigterm | End::Revocation);
     let bound = if is_told && left == Left::IgnoresSigterm { "--kill-after=3s" } else { "" };
     let detour = world.detour()?;
     let line = format!("{hold} --ttl={ttl} --on-revocation=term {bound} {PATIENT} --endpoints={}", detour.endpoint);
-    let script = format!("trap 'exit 0' TERM USR1; echo $$; {}; read word", left.script());
+    let script = format!("trap 'exit 0' TERM USR1; trap 'exit 7' USR2; echo $$; {}; read word", left.script());
     let mut script = Script::start(words(world, &line), &script)?;
     let command = script.running.line().await?;
     let other = script.running.line().await?;
@@ -123,6 +124,7 @@ async fn cell(world: &World, end: End, left: Left) -> TestResult {
 
     match end {
         End::ByItself => signal("-USR1", &command).await?,
+        End::Failure => signal("-USR2", &command).await?,
         End::CommandKilled => signal("-KILL", &command).await?,
         End::Sigterm => script.running.signal("-TERM").await?,
         End::Revocation => {
@@ -158,6 +160,7 @@ async fn cell(world: &World, end: End, left: Left) -> TestResult {
     }
     let expected = match end {
         End::ByItself => 0,
+        End::Failure => 7,
         End::CommandKilled | End::TenureKilled => 137,
         End::Sigterm if left == Left::IgnoresSigterm => 125,
         End::Sigterm if hold.starts_with("once") => 143,
@@ -173,7 +176,8 @@ async fn cell(world: &World, end: End, left: Left) -> TestResult {
 async fn the_processes_of_a_command_end_before_its_hold() -> TestResult {
     use {End::*, Left::*};
     on_etcd(async |world: &World| {
-        let ends = [Outage, TenureStopped, ByItself, CommandKilled, Sigterm, Revocation, KeyDeleted, TenureKilled];
+        let ends =
+            [Outage, TenureStopped, ByItself, Failure, CommandKilled, Sigterm, Revocation, KeyDeleted, TenureKilled];
         let lefts = [Nothing, CleansUp, IgnoresSigterm, OwnGroup, Daemon];
         let cells = ends.into_iter().flat_map(|end| lefts.map(|left| (end, left)));
         let tried =

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::descendants::Descendants;
 use super::reached::Reached;
 use super::stat::Descendant;
+use crate::failure::{Exit, OTHER};
 
 /// The child and its descendants, for the threads that signal them.
 #[derive(Debug)]
@@ -72,6 +73,11 @@ impl Processes {
         self.end_request.get().copied()
     }
 
+    /// Returns whether the child's group has got a request to end, before or after the end of the child.
+    pub(crate) fn were_told(&self) -> bool {
+        self.reached().has_request()
+    }
+
     /// After the end of the child, sends SIGTERM to the processes whose turn has come.
     pub(crate) fn tell_the_rest(&self) {
         let Some(living) = self.all().as_ref().map(Descendants::living) else { return };
@@ -126,8 +132,8 @@ pub(crate) struct Child {
 
 /// What has become of a child.
 pub(crate) enum Change {
-    /// It has ended, by this signal if there is one, and can be reaped.
-    Ended(Option<i32>),
+    /// It has ended in this way, and can be reaped.
+    Ended(Exit),
     /// This signal has stopped it.
     Stopped(Signal),
 }
@@ -155,7 +161,10 @@ impl Child {
                     let signal = status.stopping_signal().and_then(Signal::from_named_raw);
                     return Ok(Change::Stopped(signal.unwrap_or(Signal::STOP)));
                 }
-                Some(status) => return Ok(Change::Ended(status.terminating_signal())),
+                Some(status) => {
+                    let code = status.exit_status().and_then(|code| u8::try_from(code).ok()).unwrap_or(OTHER);
+                    return Ok(Change::Ended(status.terminating_signal().map_or(Exit::Code(code), Exit::Signal)));
+                }
                 None => {}
             }
             self.news.recv().await;

@@ -3,9 +3,9 @@
 //!
 //! Under a hold:
 //!
-//! 1. If the command ends by itself, the job is over.
-//! 2. If the command was told to end, or a signal has ended it, the job lasts until all its processes have ended. A
-//!    shell script ends at once, while the program that it has started still cleans up.
+//! 1. If the command succeeds by itself, the job is over.
+//! 2. If the command has failed, was told to end, or a signal has ended it, the job lasts until all its processes have
+//!    ended. A shell script ends at once, while the program that it has started still works or cleans up.
 //! 3. [`kill_time`] says when processes are killed that do not end. The watchdog's deadline comes first.
 
 use std::fmt;
@@ -26,6 +26,7 @@ use super::launcher;
 use super::signals::{ENDING, Signals};
 use super::terminal::{self, Terminal};
 use super::watchdog::{KILL_MARGIN, ask};
+use crate::failure::Exit;
 use crate::output::Output;
 
 /// How often a command that needs the terminal tries to get it.
@@ -33,6 +34,10 @@ const TERMINAL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often it looks whether the processes have ended that outlive the command.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// After an exit code, the other processes get so long before SIGTERM. A `tee` of the command's output has to write its
+/// last line, and a daemon that has just started has to call `setsid`.
+const OWN_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// If they take longer, a message says that the lock waits for them.
 const SLOW_EXIT_THRESHOLD: Duration = Duration::from_secs(1);
@@ -54,14 +59,25 @@ pub(crate) struct UnderHold<'a> {
     /// As granted.
     pub(crate) ttl: Duration,
     pub(crate) kill_after: Option<Duration>,
+    pub(crate) is_quiet: bool,
 }
 
 /// The end of a command whose other processes have to end, too.
 #[derive(Clone, Copy)]
 struct CommandEnd {
+    /// When they are told to end, at the latest.
     at: Instant,
+    cause: EndCause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EndCause {
+    /// The command has returned an exit code but 0 by itself.
+    Failure,
     /// `tenure` had got a signal to end, whose sender can kill it. The sender of SIGHUP may only want a reload.
-    is_supervised: bool,
+    Supervisor,
+    /// The command was told to end for another reason, or a signal has ended it.
+    Interruption,
 }
 
 pub(crate) struct Job<'a> {
@@ -129,8 +145,8 @@ impl<'a> Job<'a> {
                 biased;
                 signal = signals.next() => self.pass_on(signal),
                 change = self.child.change() => match change? {
-                    Change::Ended(fatal) => {
-                        self.after_command(fatal, signals);
+                    Change::Ended(exit) => {
+                        self.after_command(exit, signals);
                         return Ok(());
                     }
                     Change::Stopped(signal) => self.stopped = Some(signal),
@@ -182,11 +198,10 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Decides whether the other processes have to end, and tells them. `fatal` is the signal that has ended the
-    /// command.
-    fn after_command(&mut self, fatal: Option<i32>, signals: &Signals) {
+    /// Decides whether the other processes have to end, and tells them unless they get some time first.
+    fn after_command(&mut self, exit: Exit, signals: &Signals) {
         self.had_terminal = self.take_back();
-        let ended_by = |signal: &Signal| fatal == Some(signal.as_raw());
+        let ended_by = |signal: &Signal| exit == Exit::by(*signal);
         if self.lost_terminal().is_some_and(Terminal::is_lent) {
             // The kernel sends SIGHUP to the foreground, and perhaps not here.
             signals.assume_hang_up();
@@ -194,9 +209,13 @@ impl<'a> Job<'a> {
             signals.forget_hang_up();
         }
         let received = signals.told_to_end();
-        if self.under.is_some() && (fatal.is_some() || received.is_some() || self.processes.end_request().is_some()) {
+        if self.under.is_none() {
+            return;
+        }
+        if matches!(exit, Exit::Signal(_)) || received.is_some() || self.processes.end_request().is_some() {
             let is_supervised = received.is_some_and(|signal| signal != Signal::HUP);
-            self.end = Some(CommandEnd { at: Instant::now(), is_supervised });
+            let cause = if is_supervised { EndCause::Supervisor } else { EndCause::Interruption };
+            self.end = Some(CommandEnd { at: Instant::now(), cause });
             if self.processes.end_request().is_some_and(|request| request.signal != Signal::HUP) {
                 return;
             }
@@ -204,6 +223,8 @@ impl<'a> Job<'a> {
                 Some(signal) => self.processes.typed(signal),
                 None => self.tell(Signal::TERM),
             }
+        } else if exit != Exit::SUCCESS {
+            self.end = Some(CommandEnd { at: Instant::now() + OWN_END_TIMEOUT, cause: EndCause::Failure });
         }
     }
 
@@ -216,7 +237,11 @@ impl<'a> Job<'a> {
                 self.note("some processes have survived SIGKILL; releasing although they may still work");
                 break;
             }
-            self.processes.tell_the_rest();
+            if self.processes.were_told() {
+                self.processes.tell_the_rest();
+            } else if end.at <= Instant::now() {
+                self.tell(Signal::TERM);
+            }
             if !self.has_noted_wait && end.at.elapsed() > SLOW_EXIT_THRESHOLD {
                 self.has_noted_wait = true;
                 self.note("the command has ended; holding until its other processes have ended (Ctrl-C kills them)");
@@ -335,7 +360,8 @@ impl<'a> Job<'a> {
 
     /// Returns how the command has ended, and restores the terminal if the command could not.
     pub(crate) fn finish(self, signals: &mut Signals) -> io::Result<ExitStatus> {
-        if self.end.is_some() {
+        let is_quiet = self.under.is_some_and(|under| under.is_quiet);
+        if self.end.is_some_and(|end| !is_quiet || end.cause != EndCause::Failure) {
             for id in self.processes.spared() {
                 let id = id.as_raw_nonzero();
                 self.note(format_args!("process {id} has a session of its own, so it may be a daemon, and goes on"));
@@ -358,7 +384,7 @@ fn kill_time(kill_after: Option<Duration>, requested: Option<Instant>, end: Opti
         // As with `timeout`.
         Some(Duration::ZERO) => None,
         Some(time) => requested.or(end.map(|end| end.at))?.checked_add(time),
-        None => end.filter(|end| !end.is_supervised).map(|end| end.at + DEFAULT_KILL_AFTER),
+        None => end.filter(|end| end.cause != EndCause::Supervisor).map(|end| end.at + DEFAULT_KILL_AFTER),
     }
 }
 
@@ -383,7 +409,8 @@ mod tests {
     fn only_kill_after_bounds_the_command_itself_and_what_follows_a_signal() {
         let requested = Instant::now();
         let at = requested + Duration::from_secs(5);
-        let ends = [None, Some(CommandEnd { at, is_supervised: false }), Some(CommandEnd { at, is_supervised: true })];
+        let ends = [None, Some(EndCause::Interruption), Some(EndCause::Supervisor)];
+        let ends = ends.map(|cause| cause.map(|cause| CommandEnd { at, cause }));
         let seconds = |kill_after: Option<u64>, since| {
             ends.map(|end| {
                 kill_time(kill_after.map(Duration::from_secs), since, end).map(|at| (at - requested).as_secs())

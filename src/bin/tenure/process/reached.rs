@@ -37,6 +37,10 @@ impl Reached {
         living.iter().filter(|process| timeouts.contains(&process.group)).collect()
     }
 
+    pub(super) fn has_request(&self) -> bool {
+        self.ignoring.is_some()
+    }
+
     /// After the end of the command, returns the processes that have to get SIGTERM now. It returns none of them again.
     pub(super) fn take_due<'a>(&mut self, living: &'a [Descendant]) -> Vec<&'a Descendant> {
         let groups: HashMap<_, _> = living.iter().map(|process| (process.id, process.group)).collect();

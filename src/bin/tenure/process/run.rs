@@ -195,7 +195,7 @@ async fn watch(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
-    let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after };
+    let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after, is_quiet: options.quiet };
     let (mut job, gate) =
         start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
 
