@@ -7,11 +7,13 @@ use std::ops::RangeInclusive;
 
 use crate::error::{Error, Result};
 
-const WAYS_OUT: &str = "Set `keep` to 7 days if nobody asks for this slot later, to years for a migration or a month, \
-                        or to half the period for a name that recurs";
+const WAYS_OUT: &str = "7 days if nobody asks for this slot later, to years for a migration or a month, or to half the \
+                        period for a name that recurs";
 
-/// Checks a slot for which the caller has set no `keep`.
-pub(super) fn refuse_undated(slot: &str) -> Result<()> {
+/// Checks a slot for which the caller has set no `keep`. The text of the error calls that setting `keep_option`. The
+/// command uses this before it connects. It is no part of the stable interface.
+#[doc(hidden)]
+pub fn refuse_undated(slot: &str, keep_option: &str) -> Result<()> {
     let is_start = |index: &usize| !slot[..*index].ends_with(|letter: char| letter.is_ascii_digit());
     let starts = slot.char_indices().map(|(index, _)| index).filter(is_start);
     let mut endings = starts.filter_map(|start| after_date(&slot[start..]));
@@ -20,7 +22,7 @@ pub(super) fn refuse_undated(slot: &str) -> Result<()> {
     }
     let reason = format!(
         "{slot:?} does not end in a date YYYY-MM-DD, alone or with a time of day, so it needs a time for which it is \
-         remembered. {WAYS_OUT}"
+         remembered. Set `{keep_option}` to {WAYS_OUT}"
     );
     Err(Error::InvalidOption { option: "slot", reason })
 }
@@ -83,6 +85,10 @@ mod tests {
 
     use super::*;
     use crate::once::times::Window;
+
+    fn refuse_undated(slot: &str) -> Result<()> {
+        super::refuse_undated(slot, "keep")
+    }
 
     #[test]
     fn a_date_with_or_without_a_time_needs_no_keep() {

@@ -48,8 +48,11 @@ impl Job {
 
     /// Each run prints its slot.
     fn start(self, world: &World) -> TestResult<Running> {
-        let when = if let Schedule(period) = self.trigger { format!("--every={period}") } else { self.present_slot() };
-        Running::start(self.command(world, &[&when, "--at-most-once", "--", "printenv", "TENURE_SLOT"]))
+        let when = match self.trigger {
+            Schedule(period) => ["--every".to_owned(), period.to_string()],
+            Crontab => ["--keep=7d".to_owned(), self.present_slot()],
+        };
+        Running::start(self.command(world, &[&when[0], &when[1], "--at-most-once", "--", "printenv", "TENURE_SLOT"]))
     }
 
     async fn status(self, world: &World) -> Option<JobStatus> {

@@ -681,7 +681,7 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
     on_etcd(async |world: &World| {
         let (place, other) = (Log::new()?, Log::new()?);
         let once = |slot: &str, script: &str| {
-            let mut command = tenure(world, &["once", "report", slot, "--", "sh", "-c", script]);
+            let mut command = tenure(world, &["once", "--keep=7d", "report", slot, "--", "sh", "-c", script]);
             command.stderr(Stdio::piped());
             command
         };
@@ -696,18 +696,21 @@ async fn a_job_runs_once_for_each_slot() -> TestResult {
         assert_eq!(output(once("tuesday", &other.writes("again"))).await?.status.code(), Some(0));
         let skipped = output(once("tuesday", &other.writes("again"))).await?;
         assert!(skipped.status.success() && skipped.stderr.starts_with(b"tenure: report: skipped"), "{skipped:?}");
-        let silent = output(tenure(world, &["once", "--quiet", "report", "tuesday", "--", "false"])).await?;
+        let silent =
+            output(tenure(world, &["once", "--keep=7d", "--quiet", "report", "tuesday", "--", "false"])).await?;
         assert_eq!((silent.status.code(), silent.stderr.len()), (Some(0), 0), "cron sends a mail for every line");
         assert_eq!(other.lines(), ["again"]);
-        let by_hand = ["once", "--again", "report", "tuesday", "--", "sh", "-c", &other.writes("$TENURE_SLOT")];
+        let by_hand =
+            ["once", "--keep=7d", "--again", "report", "tuesday", "--", "sh", "-c", &other.writes("$TENURE_SLOT")];
         assert_eq!(code(world, &by_hand).await?.0, Some(0));
         assert_eq!(other.lines(), ["again", "tuesday"]);
 
-        let at_most_once =
-            |script| tenure(world, &["once", "--at-most-once", "report", "friday", "--", "sh", "-c", script]);
+        let at_most_once = |script| {
+            tenure(world, &["once", "--keep=7d", "--at-most-once", "report", "friday", "--", "sh", "-c", script])
+        };
         assert_eq!(output(at_most_once("exit 7")).await?.status.code(), Some(7));
         assert_eq!(output(at_most_once("exit 8")).await?.status.code(), Some(0));
-        assert_eq!(code(world, &["once", "report", "friday"]).await?.0, Some(2));
+        assert_eq!(code(world, &["once", "--keep=7d", "report", "friday"]).await?.0, Some(2));
 
         crate::fleet::forget_all(world).await
     })

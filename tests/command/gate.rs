@@ -159,7 +159,7 @@ async fn no_work_begins_if_tenure_is_stopped_before_it_opens_the_gate() -> TestR
             ("lock NAME", "after-start", PLAIN),
             ("elect NAME value", "after-start", STEP),
             // The watchdog has read the time that is left, and that is wrong after the stop.
-            ("once NAME monday", "before-deadline", PLAIN),
+            ("once --keep=7d NAME monday", "before-deadline", PLAIN),
         ];
         try_join_all(cases.map(case)).await?;
         forget_all(world).await

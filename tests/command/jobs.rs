@@ -8,6 +8,7 @@ use super::fleet::{first_note, forget_all};
 use super::shown::{is_served, rows, serve};
 use crate::common::command::{Running, program, tenure};
 use crate::common::mesh::Mesh;
+use crate::common::port::Port;
 use crate::common::tools::TENURE;
 use crate::common::{TestResult, World, equals, get, on_etcd, until};
 use futures_util::future::try_join_all;
@@ -29,7 +30,7 @@ async fn shown(world: &World) -> TestResult<String> {
 async fn a_job_is_shown_while_it_runs_and_afterwards() -> TestResult {
     on_etcd(async |world: &World| {
         let (_server, address) = serve(world, &[]).await?;
-        let once = |slot, script| ["once", "--identity=one", "report", slot, "--", "sh", "-c", script];
+        let once = |slot, script| ["once", "--keep=7d", "--identity=one", "report", slot, "--", "sh", "-c", script];
         assert_eq!(code(world, &once("monday", "true")).await?.0, Some(0));
         assert_eq!(rows(world, &["ls"]).await, ["report job 0 0 done monday"]);
         assert_eq!(rows(world, &["ls", "other"]).await, [""; 0]);
@@ -136,7 +137,7 @@ async fn short_runs_delete_all_records_that_are_overdue() -> TestResult {
         let mut runs = 0;
         equals("overdue records", 0, async || {
             runs += 1;
-            code(world, &["once", "report", &runs.to_string(), "--", "true"]).await.expect("it runs");
+            code(world, &["once", "--keep=7d", "report", &runs.to_string(), "--", "true"]).await.expect("it runs");
             world.keys("~session/once/report/old-").await.len()
         })
         .await;
@@ -153,7 +154,7 @@ async fn a_slot_whose_time_is_over_runs_again_without_a_warning() -> TestResult 
         let value =
             r#"{"identity":"other","token":1,"at":1,"kept":{"until":"2021-01-01T00:00:00Z","lease":1,"term":1}}"#;
         world.client().put("~session/once/report/daily", value, Some(options)).await?;
-        let ended = output(tenure(world, &["once", "--quiet", "report", "daily", "--", "false"])).await?;
+        let ended = output(tenure(world, &["once", "--keep=7d", "--quiet", "report", "daily", "--", "false"])).await?;
         let said = String::from_utf8(ended.stderr)?;
         assert!(ended.status.code() == Some(1) && said.is_empty(), "{said}");
         forget_all(world).await
@@ -217,11 +218,15 @@ async fn a_quiet_job_keeps_its_slot_for_a_month_and_prints_nothing() -> TestResu
     .await
 }
 
-/// Calls the slot twice, with `flag`. Returns the standard error of the run and of the skip.
-async fn run_and_skip(world: &World, flag: &str, slot: &str) -> TestResult<Vec<String>> {
+/// Calls the slot twice, with `flags`. Returns the standard error of the run and of the skip.
+async fn run_and_skip(world: &World, flags: &[&str], slot: &str) -> TestResult<Vec<String>> {
     let mut said = Vec::new();
     for printed in [format!("{slot}\n"), String::new()] {
-        let ended = output(tenure(world, &["once", flag, "report", slot, "--", "printenv", "TENURE_SLOT"])).await?;
+        let ended = output(tenure(
+            world,
+            &[&["once", "--quiet"], flags, &["report", slot, "--", "printenv", "TENURE_SLOT"]].concat(),
+        ))
+        .await?;
         assert_eq!(ended.status.code(), Some(0), "{ended:?}");
         assert_eq!(String::from_utf8(ended.stdout)?, printed);
         said.push(String::from_utf8(ended.stderr)?);
@@ -231,22 +236,48 @@ async fn run_and_skip(world: &World, flag: &str, slot: &str) -> TestResult<Vec<S
     Ok(said)
 }
 
+/// Returns what the command says. Nobody listens at its endpoint, so it would return 69 after any request.
+async fn refusal(world: &World, flags: &[&str], slot: &str) -> TestResult<String> {
+    let nobody = Port::reserve()?;
+    let endpoints = format!("--endpoints={}", nobody.address);
+    let ended =
+        output(tenure(world, &[&["once", &endpoints], flags, &["report", slot, "--", "echo"]].concat())).await?;
+    assert_eq!((ended.status.code(), &*ended.stdout), (Some(2), &b""[..]), "{ended:?}");
+    Ok(String::from_utf8(ended.stderr)?)
+}
+
 /// A pod's `args` and systemd's `ExecStart` pass through no shell, so such a slot is the same each night.
 #[tokio::test]
-async fn a_slot_that_nobody_has_expanded_runs_once_and_always_gets_a_warning() -> TestResult {
+async fn a_slot_that_nobody_has_expanded_is_refused_also_with_keep() -> TestResult {
     on_etcd(async |world: &World| {
-        for slot in ["$(date -u +%F)", "${DAY}", "$DAY", "5$-$_day", "`date`", "night-{{ ds }}"] {
-            for said in run_and_skip(world, "--quiet", slot).await? {
+        for slot in ["$(date -u +%F)", "${DAY}", "$DAY", "5$-$_day", "`date`", "night-{{ ds }}", "$ENV-2026-11-27"] {
+            for flags in [&["--quiet"][..], &["--keep=7d", "--again"]] {
+                let said = refusal(world, flags, slot).await?;
                 assert_eq!(said.lines().count(), 1, "{slot}: {said}");
-                assert!(said.contains(slot) && said.contains("unexpanded") && said.contains("sh -c"), "{said}");
+                assert!([slot, "unexpanded", "--keep", "sh -c"].iter().all(|part| said.contains(part)), "{said}");
             }
         }
 
         let slot = r#"$(date "+\%F")"#;
-        for said in run_and_skip(world, "--json", slot).await? {
-            let events: Vec<Value> = said.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-            assert_eq!(events[0]["event"], "note");
-            assert!(events[0]["message"].as_str().is_some_and(|message| message.contains(slot)), "{said}");
+        let event: Value = serde_json::from_str(&refusal(world, &["--json"], slot).await?)?;
+        assert!(event["message"].as_str().is_some_and(|message| message.contains(slot)), "{event}");
+        Ok(())
+    })
+    .await
+}
+
+/// Each would pass its first test, and then be skipped.
+#[tokio::test]
+async fn a_slot_without_a_date_needs_keep() -> TestResult {
+    on_etcd(async |world: &World| {
+        for slot in ["report-", "03", "nightly", "+%F)", ""] {
+            for flags in [&["--quiet"][..], &["--again"], &["--at-most-once", "--try"]] {
+                let said = refusal(world, flags, slot).await?;
+                assert!(said.contains(&format!("{slot:?}")) && said.contains("--keep"), "{said}");
+            }
+        }
+        for slot in ["2026-11-27", "2026-11-27T03:00:00Z"] {
+            assert_eq!(run_and_skip(world, &[], slot).await?, ["", ""], "{slot}");
         }
         forget_all(world).await
     })
@@ -254,7 +285,7 @@ async fn a_slot_that_nobody_has_expanded_runs_once_and_always_gets_a_warning() -
 }
 
 #[tokio::test]
-async fn the_line_that_the_warning_advises_makes_the_date_the_slot() -> TestResult {
+async fn the_line_that_the_refusal_advises_makes_the_date_the_slot() -> TestResult {
     on_etcd(async |world: &World| {
         let (_, warning) = code(world, &["once", "--quiet", "report", "$DAY", "--", "true"]).await?;
         let (advice, line) = warning.rsplit_once(": ").ok_or("no advice")?;
@@ -269,10 +300,10 @@ async fn the_line_that_the_warning_advises_makes_the_date_the_slot() -> TestResu
 }
 
 #[tokio::test]
-async fn an_ordinary_slot_gets_no_warning() -> TestResult {
+async fn with_keep_any_ordinary_slot_runs_once() -> TestResult {
     on_etcd(async |world: &World| {
         for slot in ["2026-11-27", "2026-11-27T03:00:00Z", "monday", "v1.2", "50%", "$5 (US$)", "it`s", "{a:{b}}"] {
-            assert_eq!(run_and_skip(world, "--quiet", slot).await?, ["", ""], "{slot}");
+            assert_eq!(run_and_skip(world, &["--keep=7d"], slot).await?, ["", ""], "{slot}");
         }
         forget_all(world).await
     })

@@ -57,7 +57,8 @@ async fn on_kine_it_ends_at_once_and_says_why() -> TestResult {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let endpoint = listener.local_addr()?.to_string();
     tokio::spawn(serve(listener));
-    for args in ["lock a", "elect a b", "once a b -- true", "join a b", "members a", "revoke a", "observe a"] {
+    for args in ["lock a", "elect a b", "once --keep=7d a b -- true", "join a b", "members a", "revoke a", "observe a"]
+    {
         let mut command = tools::command(TENURE);
         command.env_clear().env("ETCDCTL_ENDPOINTS", &endpoint).args(args.split(' ')).kill_on_drop(true);
         let ended = output(command).await?;

@@ -115,7 +115,7 @@ async fn a_signal_or_the_end_of_the_helper_ends_the_wait() -> TestResult {
         running.ends_with(143).await?;
         assert!(!exists(&helper.as_raw_nonzero().to_string()));
 
-        let (mut running, helper) = with_stopped_helper(world, &["once", "job", "monday"]).await?;
+        let (mut running, helper) = with_stopped_helper(world, &["once", "--keep=7d", "job", "monday"]).await?;
         kill_process(helper, Signal::KILL)?;
         running.ends_with(1).await?;
         assert!(!has_run(world));

@@ -78,7 +78,7 @@ async fn only_an_own_schedule_hides_a_dead_one_of_another_namespace() -> TestRes
     let state = async || json_of(world, &["--json", "ls"]).await.unwrap()[0]["job"]["state"].clone();
     put_overdue(world, "prod/~session/job/report").await?;
     for (command, exit) in [("false", 1), ("true", 0)] {
-        assert_eq!(code(world, &["once", "prod/report", "monday", "--", command]).await?.0, Some(exit));
+        assert_eq!(code(world, &["once", "--keep=7d", "prod/report", "monday", "--", command]).await?.0, Some(exit));
         assert_eq!(state().await, "overdue", "after `{command}` by hand");
     }
     let _schedule = Running::start(tenure(world, &["once", "--every=1h", "prod/report", "--", "true"]))?;
@@ -100,7 +100,9 @@ async fn show_names_a_candidate_as_ls_does() -> TestResult {
 #[tokio::test]
 async fn once_refuses_only_a_slot_that_is_done_in_another_namespace() -> TestResult {
     on_etcd(async |world: &World| {
-        let once = async |line: &str| code(world, &format!("once {line} -- true").split(' ').collect::<Vec<_>>()).await;
+        let once = async |line: &str| {
+            code(world, &format!("once --keep=7d {line} -- true").split(' ').collect::<Vec<_>>()).await
+        };
         for slot in ["1/2%", "monday"] {
             assert_eq!(once(&format!("--namespace=prod/ report {slot}")).await?.0, Some(0));
         }
@@ -123,7 +125,10 @@ async fn once_refuses_only_a_slot_that_is_done_in_another_namespace() -> TestRes
 #[tokio::test]
 async fn a_schedule_and_show_tell_of_the_same_job_in_another_namespace() -> TestResult {
     let world = &World::start().await?;
-    assert_eq!(code(world, &["once", "--namespace=prod/", "report", "monday", "--", "false"]).await?.0, Some(1));
+    assert_eq!(
+        code(world, &["once", "--keep=7d", "--namespace=prod/", "report", "monday", "--", "false"]).await?.0,
+        Some(1)
+    );
     let mut schedule = tenure(world, &["once", "--every=1h", "prod/report", "--", "true"]);
     let mut schedule = schedule.stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
     let mut notes = BufReader::new(schedule.stderr.take().unwrap()).lines();
@@ -132,7 +137,10 @@ async fn a_schedule_and_show_tell_of_the_same_job_in_another_namespace() -> Test
     until("the newer success is shown", async || rows(world, &["ls"]).await[0].starts_with("prod/report job 0 0 done"))
         .await;
 
-    assert_eq!(code(world, &["once", "--namespace=prod/", "report", "tuesday", "--", "false"]).await?.0, Some(1));
+    assert_eq!(
+        code(world, &["once", "--keep=7d", "--namespace=prod/", "report", "tuesday", "--", "false"]).await?.0,
+        Some(1)
+    );
     let said = code(world, &["show", "prod/report"]).await?.1;
     assert!(said.contains("etcdctl del -- 'prod/~session/job/report'"), "{said}");
     Ok(schedule.kill().await?)
@@ -184,8 +192,11 @@ async fn a_user_who_may_not_read_the_namespace_sees_its_lock_but_cannot_ask() ->
 async fn a_shell_reads_the_namespace_and_the_name_from_the_hint() -> TestResult {
     let world = &World::start().await?;
     for (namespace, name) in [("team$a/", "it's"), ("$(echo x) `id`/", "a*\\b")] {
-        assert_eq!(code(world, &["once", "--namespace", namespace, name, "monday", "--", "true"]).await?.0, Some(0));
-        let said = code(world, &["once", &format!("{namespace}{name}"), "monday", "--", "true"]).await?.1;
+        assert_eq!(
+            code(world, &["once", "--keep=7d", "--namespace", namespace, name, "monday", "--", "true"]).await?.0,
+            Some(0)
+        );
+        let said = code(world, &["once", "--keep=7d", &format!("{namespace}{name}"), "monday", "--", "true"]).await?.1;
         let hint = said.split_once(": use ").and_then(|(_, hint)| hint.split(';').next()).ok_or(&*said)?;
         let copied = format!("\"$0\" once {} monday -- false", hint.replace(" and the name", ""));
         assert!(program("sh", world, &["-c", &copied, TENURE]).output().await?.status.success(), "{copied}");

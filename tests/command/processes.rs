@@ -288,12 +288,12 @@ async fn a_hang_up_that_the_command_survives_is_no_request_to_end() -> TestResul
         };
         let (mut server, mut job, mut schedule) = tokio::try_join!(
             reloads("elect server value", 1),
-            reloads("once job monday", 0),
+            reloads("once --keep=7d job monday", 0),
             reloads("once --every=1s schedule", 0)
         )?;
         server.running.ends_with(1).await?;
         job.running.ends_with(0).await?;
-        assert_eq!(code(world, &["once", "job", "monday", "--", "false"]).await?.0, Some(0), "it has run");
+        assert_eq!(code(world, &["once", "--keep=7d", "job", "monday", "--", "false"]).await?.0, Some(0), "it has run");
         schedule.running.says("ready").await?;
         schedule.running.signal("-TERM").await?;
         schedule.running.ends_with(143).await?;
@@ -307,7 +307,7 @@ async fn a_hang_up_that_ends_the_command_counts_also_after_a_reload() -> TestRes
     on_etcd(async |world: &World| {
         let reload = r#"trap 'sleep 1.1; trap "exit 0" HUP; echo reloaded' HUP"#;
         let script = format!("{reload}; exec 3<&0; sh -c 'trap \"\" HUP; echo $$; read word' <&3 & wait; wait");
-        let mut script = Script::start(words(world, &format!("once job monday {PATIENT}")), &script)?;
+        let mut script = Script::start(words(world, &format!("once --keep=7d job monday {PATIENT}")), &script)?;
         let child = script.running.line().await?;
         script.running.signal("-HUP").await?;
         script.running.says("reloaded").await?;
@@ -591,7 +591,7 @@ async fn a_missing_proc_is_named() -> TestResult {
         return Ok(());
     }
     on_etcd(async |world: &World| {
-        for line in ["lock name", "elect name value", "once name monday", "join name value"] {
+        for line in ["lock name", "elect name value", "once --keep=7d name monday", "join name value"] {
             let mut command = program("unshare", world, &unshare);
             command.arg(TENURE).args(line.split(' ')).args(["--", "true"]);
             let ended = output(command).await?;
@@ -690,7 +690,7 @@ async fn what_a_finished_step_has_left_in_its_session_is_spared() -> TestResult 
 #[tokio::test]
 async fn the_end_of_the_command_is_seen_although_the_parent_has_blocked_signals() -> TestResult {
     on_etcd(async |world| {
-        for call in ["join name value", "lock name", "elect name value", "once name slot"] {
+        for call in ["join name value", "lock name", "elect name value", "once --keep=7d name slot"] {
             let mut command = program("env", world, &["--block-signal=CHLD,CONT,USR1", TENURE]);
             command.args(call.split(' ')).args(PATIENT.split(' ')).stdin(Stdio::piped());
             // A shell would change its mask.

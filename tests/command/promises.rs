@@ -23,7 +23,7 @@ const HOLDS: [&str; 6] = [
     "lock --permits=1 name",
     "lock --number=1 name",
     "elect name value",
-    "once name monday",
+    "once --keep=7d name monday",
     "once --every=50years name",
 ];
 
@@ -75,9 +75,9 @@ impl Stalled {
 async fn a_run_that_a_signal_has_ended_is_not_recorded() -> TestResult {
     on_etcd(async |world: &World| {
         for (line, signal, expected) in [
-            ("once name monday", "-TERM", 143),
-            ("once name monday", "-INT", 130),
-            ("once name monday", "-HUP", 129),
+            ("once --keep=7d name monday", "-TERM", 143),
+            ("once --keep=7d name monday", "-INT", 130),
+            ("once --keep=7d name monday", "-HUP", 129),
             ("once --every=50years name", "-TERM", 143),
         ] {
             let mut running = start(world, line, TIDY)?;
@@ -87,7 +87,7 @@ async fn a_run_that_a_signal_has_ended_is_not_recorded() -> TestResult {
             assert!(!is_recorded(world).await, "{line} {signal}");
         }
         // A service manager signals both at once.
-        start(world, "once name monday", "kill -TERM $PPID")?.ends_with(143).await?;
+        start(world, "once --keep=7d name monday", "kill -TERM $PPID")?.ends_with(143).await?;
         assert!(!is_recorded(world).await);
         forget_all(world).await
     })
@@ -97,14 +97,14 @@ async fn a_run_that_a_signal_has_ended_is_not_recorded() -> TestResult {
 #[tokio::test]
 async fn a_run_that_tenure_has_ended_is_not_recorded() -> TestResult {
     on_etcd(async |world: &World| {
-        let mut asked = start(world, "once --on-revocation=term name monday", TIDY)?;
+        let mut asked = start(world, "once --on-revocation=term --keep=7d name monday", TIDY)?;
         asked.says("ready").await?;
         assert_eq!(code(world, &["revoke", "name"]).await?.0, Some(0));
         asked.ends_with(125).await?;
         assert!(!is_recorded(world).await);
 
         let script = "trap 'echo told; read word; exit 0' TERM; echo ready; while :; do sleep 0.02; done";
-        let mut in_jeopardy = start(world, "once --ttl=8s name monday", script)?;
+        let mut in_jeopardy = start(world, "once --ttl=8s --keep=7d name monday", script)?;
         in_jeopardy.says("ready").await?;
         world.etcd.pause(0)?;
         in_jeopardy.says("told").await?;
@@ -195,7 +195,7 @@ async fn a_stalled_standard_error_holds_up_no_lock() -> TestResult {
         let mut all = Vec::new();
         for (line, expected) in [
             ("--json lock a -- true", 0),
-            ("--json once b monday -- true", 0),
+            ("--json once --keep=7d b monday -- true", 0),
             ("elect --check=127.0.0.1:0 c value -- true", 0),
             ("lock d -- no-such-command", 127),
             ("join e value -- no-such-command", 127),
@@ -310,7 +310,9 @@ async fn durations_and_addresses_are_read_as_people_write_them() -> TestResult {
 #[tokio::test]
 async fn a_job_need_not_wait_for_a_run_that_hangs() -> TestResult {
     on_etcd(async |world: &World| {
-        let once = |patience, slot| ["once", "--at-most-once", patience, "name", slot, "--", "sh", "-c", "exit 7"];
+        let once = |patience, slot| {
+            ["once", "--keep=7d", "--at-most-once", patience, "name", slot, "--", "sh", "-c", "exit 7"]
+        };
         assert_eq!(code(world, &once("--try", "monday")).await?.0, Some(7));
         let hanging = world.session().await?.mutex("name").lock().await?;
         for patience in ["--try", "--timeout=300ms"] {
@@ -354,7 +356,7 @@ async fn a_limit_is_kept_if_etcd_goes_away_during_the_wait() -> TestResult {
     on_etcd(async |world: &World| {
         let guard = world.session().await?.mutex("name").lock().await?;
         let mut all = Vec::new();
-        for line in ["lock name -- true", "once name monday -- true"] {
+        for line in ["lock name -- true", "once --keep=7d name monday -- true"] {
             all.push(words(world, &line.replacen(' ', " --ttl=120s --timeout=4s ", 1)).spawn()?);
         }
         let mut asking = Running::start(words(world, "revoke --timeout=4s name"))?;
@@ -380,7 +382,7 @@ async fn once_with_try_runs_a_free_slot_on_a_distant_etcd() -> TestResult {
         let detour = world.detour()?;
         detour.link.set(Mode::LateAnswers(Duration::from_millis(100)));
         let options = format!("--ttl=120s --dial-timeout=60s --command-timeout=60s --endpoints={}", detour.endpoint);
-        let ran = output(words(world, &format!("once name monday --try {options} -- echo ran"))).await?;
+        let ran = output(words(world, &format!("once --keep=7d name monday --try {options} -- echo ran"))).await?;
         assert!(ran.status.success() && ran.stdout == b"ran\n", "{ran:?}");
         assert!(is_recorded(world).await);
         forget_all(world).await

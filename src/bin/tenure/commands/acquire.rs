@@ -10,7 +10,7 @@ use super::ahead::ahead;
 use super::check::Check;
 use super::limit::{LEAST_ANSWER_TIMEOUT, TimeLimit};
 use super::session::{in_session, no_answer};
-use super::slot::warn_if_unexpanded;
+use super::slot::check_slot;
 use super::{claim, schedule};
 use crate::args::{Common, Lock, MIN_TTL_OF_COMMAND, Once};
 use crate::cluster::jobs::Jobs;
@@ -102,7 +102,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     }
 
     let slot = slot.expect("the command line has a slot or a period");
-    warn_if_unexpanded(&name, &slot, output);
+    check_slot(&name, &slot, memory)?;
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         let job = job(&session);
         if again {

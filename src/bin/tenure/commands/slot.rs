@@ -1,7 +1,8 @@
-//! Warns of a slot that a shell or a template should have expanded. Such a job passes its first test, and is then
-//! skipped with exit code 0.
+//! Refuses a slot that would pass a job's first test, and then be skipped with exit code 0, or run twice.
 
-use crate::output::Output;
+use std::time::Duration;
+
+use crate::failure::{Failure, USAGE};
 
 /// How a substitution begins and ends.
 const DELIMITERS: [(&str, &str); 4] = [("$(", ")"), ("${", "}"), ("`", "`"), ("{{", "}}")];
@@ -9,14 +10,19 @@ const DELIMITERS: [(&str, &str); 4] = [("$(", ")"), ("${", "}"), ("`", "`"), ("{
 /// Has no `%`, which systemd and cron replace. Without `exec`, the shell of a pod would not pass SIGTERM on.
 const CURE: &str = r#"sh -c 'exec tenure once JOB "$(date -u -I)" -- CMD'"#;
 
-/// Ignores `--quiet`, because nothing else shows this mistake there.
-pub(super) fn warn_if_unexpanded(job: &str, slot: &str, output: Output) {
+/// Call it before any request: `--again` would forget the slot first.
+pub(super) fn check_slot(job: &str, slot: &str, keep: Option<Duration>) -> Result<(), Failure> {
     if looks_unexpanded(slot) {
-        output.note(format_args!(
-            "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it. While it stays the \
-             same, later runs are skipped. Let a shell compute it, for a daily job whose time is in UTC: {CURE}"
-        ));
+        let reason = format!(
+            "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it, so later runs would be \
+             skipped, also with --keep. Let a shell compute it, for a daily job whose time is in UTC: {CURE}"
+        );
+        return Err(Failure::new(USAGE, reason));
     }
+    if keep.is_none() {
+        tenure::refuse_undated(slot, "--keep")?;
+    }
+    Ok(())
 }
 
 fn looks_unexpanded(slot: &str) -> bool {
