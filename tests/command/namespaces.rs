@@ -198,7 +198,7 @@ async fn a_shell_reads_the_namespace_and_the_name_from_the_hint() -> TestResult 
         );
         let said = code(world, &["once", "--keep=7d", &format!("{namespace}{name}"), "monday", "--", "true"]).await?.1;
         let hint = said.split_once(": use ").and_then(|(_, hint)| hint.split(';').next()).ok_or(&*said)?;
-        let copied = format!("\"$0\" once {} monday -- false", hint.replace(" and the name", ""));
+        let copied = format!("\"$0\" once {} monday --keep=7d -- false", hint.replace(" and the name", ""));
         assert!(program("sh", world, &["-c", &copied, TENURE]).output().await?.status.success(), "{copied}");
     }
     Ok(())
@@ -254,7 +254,7 @@ async fn once_waits_for_the_outcome_of_a_slot_that_runs_in_another_namespace() -
             json_of(world, &["--json", "ls"]).await.unwrap().to_string().contains(id)
         })
         .await;
-        let mut once = Running::start(tenure(world, &["once", "prod/report", id, "--", "true"]))?;
+        let mut once = Running::start(tenure(world, &["once", "--keep=7d", "prod/report", id, "--", "true"]))?;
         until("it waits", async || world.keys("prod/report/").await.len() == 2).await;
         match id {
             "succeeds" => slot.done().await?,
