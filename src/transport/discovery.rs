@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(super) mod endpoint_list;
 pub(super) mod last_good;
+mod lone;
 pub(super) mod members;
 pub(super) mod names;
 pub(super) mod proof;

@@ -101,10 +101,13 @@ impl Links {
         spare.get_or_init(|| SpareThread::of(runtime)).as_ref().map_or(runtime, SpareThread::runtime)
     }
 
-    #[cfg(test)]
+    /// Returns the link in use, also while a search is under way.
     pub(super) fn last_found(&self) -> Option<Link> {
-        let outcome = lock(&self.0.current).as_ref()?.outcome.clone();
-        Some(outcome.now_or_never()?.ok()?.link)
+        let Current { outcome, old, .. } = lock(&self.0.current).clone()?;
+        match outcome.now_or_never() {
+            Some(outcome) => Some(outcome.ok()?.link),
+            None => Some(old.upgrade()?.link.clone()),
+        }
     }
 
     /// Returns the link for a request of this kind.

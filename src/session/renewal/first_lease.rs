@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Renewer;
 use crate::backoff;
@@ -13,7 +13,7 @@ use crate::client::patience::{OVERTIME, Patience, StepLimit};
 use crate::error::{Error, Loss, Result, Verdict, verdict};
 use crate::session::lease::Lease;
 use crate::transport::warnings::Opening;
-use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT};
+use crate::transport::{CALL_TIMEOUT, CONNECT_TIMEOUT, Transport};
 
 /// How many sessions of the process ask for their first lease at the same time. More at once are not faster in total,
 /// and would time out.
@@ -31,6 +31,15 @@ fn permits() -> Arc<Semaphore> {
         return OF_THREAD.with(Arc::clone);
     }
     OF_PROCESS.clone()
+}
+
+/// What a try has got.
+struct FirstLease {
+    lease: Arc<Lease>,
+    /// The built-in connection that has granted it, also that of a client which the session was given.
+    transport: Option<Transport>,
+    /// When the time of the try is over.
+    until: Instant,
 }
 
 impl Renewer {
@@ -51,8 +60,10 @@ impl Renewer {
             let step = StepLimit { begun: started, length: answer };
             let least = step.left_with_overtime().clamp(LATE_TRY_TIMEOUT, OVERTIME);
             let remaining = step.left().max(least);
-            let error = match self.try_first_grant(remaining.min(self.core.call_limit)).await {
-                Ok(lease) => return Ok(lease),
+            let tried = self.try_first_grant(remaining.min(self.core.call_limit)).await;
+            drop(permit);
+            let error = match tried {
+                Ok(granted) => return self.unless_split(granted).await,
                 Err(error) => error,
             };
             let (error, limit) = match error {
@@ -66,7 +77,6 @@ impl Renewer {
                     None => (no_answer(answer).at(&self.requests.endpoints), answer),
                 },
             };
-            drop(permit);
             let step = StepLimit { length: limit, ..step };
             let Some(pause) = step.pause(delays.next()) else { return Err(error) };
             opening.failed(&error);
@@ -76,7 +86,7 @@ impl Renewer {
     }
 
     /// Asks for a lease and puts its session key, within `limit`.
-    async fn try_first_grant(&self, limit: Duration) -> Result<Arc<Lease>> {
+    async fn try_first_grant(&self, limit: Duration) -> Result<FirstLease> {
         let wanted = self.want_lease().await;
         let until = Instant::now() + limit;
         let lease = match self.grant(&wanted, until).await {
@@ -86,12 +96,29 @@ impl Renewer {
                 return Err(error);
             }
         };
-        if let Err(error) = self.put_key(&lease, until).await {
-            lease.end(Loss::Expired);
-            lease.revoke_when_unused();
-            return Err(error);
-        }
+        let transport = match self.put_key(&lease, until).await {
+            Ok(transport) => transport,
+            Err(error) => {
+                lease.end(Loss::Expired);
+                lease.revoke_when_unused();
+                return Err(error);
+            }
+        };
         self.accept(wanted, &lease).await;
-        Ok(lease)
+        Ok(FirstLease { lease, transport, until })
+    }
+
+    /// Fails, and revokes the lease, if the endpoints lead to etcds that never formed a cluster.
+    async fn unless_split(&self, FirstLease { lease, transport, until }: FirstLease) -> Result<Arc<Lease>> {
+        let Some(transport) = transport else { return Ok(lease) };
+        let Err(reason) = transport.check_one_cluster(lease.id, until).await else { return Ok(lease) };
+        lease.end(Loss::Closed);
+        // Not in the background, since the program may end with the error.
+        if let Ok(Ok(())) =
+            timeout_at(until.max(Instant::now() + LATE_TRY_TIMEOUT), self.requests.revoke(lease.id)).await
+        {
+            lease.discard_file().await;
+        }
+        Err(Error::InvalidOption { option: "endpoints", reason })
     }
 }

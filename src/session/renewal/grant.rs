@@ -14,6 +14,7 @@ use crate::clock::Moment;
 use crate::error::{CallError, Error, Loss, NO_FULL_ETCD, Result, Verdict, is_granted_before, verdict};
 use crate::session::lease::file::LeaseFile;
 use crate::session::lease::{Lease, random_id, times};
+use crate::transport::{Transport, with_transport};
 use crate::workers::spare::run_blocking;
 
 /// Users filter by this target.
@@ -80,16 +81,20 @@ impl Renewer {
         Ok(Arc::new(Lease::new(id, ttl, since, wanted.epoch.clone(), self.core.revoker())))
     }
 
-    pub(super) async fn put_key(&self, lease: &Lease, until: Instant) -> Result<()> {
+    /// Returns the built-in connection, if the key has gone through one.
+    pub(super) async fn put_key(&self, lease: &Lease, until: Instant) -> Result<Option<Transport>> {
         let id = lease.id;
         let put = || {
             let core = self.core.clone();
             let kv = self.requests.kv.clone();
-            Ok(async move { core.put_session_key(kv, id).await })
+            Ok(async move {
+                let (revision, transport) = with_transport(core.put_session_key(kv, id)).await;
+                Ok((revision?, transport))
+            })
         };
-        let revision = self.answer(until, put).await?;
+        let (revision, transport) = self.answer(until, put).await?;
         lease.learn_session_key_revision(revision);
-        Ok(())
+        Ok(transport)
     }
 
     /// Takes the last steps before the session uses a lease.

@@ -129,8 +129,8 @@ impl Renewer {
         loop {
             let sent = Instant::now();
             match self.put_key(lease, sent + RECOVERY_TIMEOUT).await {
-                Ok(()) if sent.elapsed() < SILENCE_THRESHOLD => break self.core.recovery.end(),
-                Ok(()) => break,
+                Ok(_) if sent.elapsed() < SILENCE_THRESHOLD => break self.core.recovery.end(),
+                Ok(_) => break,
                 Err(error) if error.is_transient() => failures.pause_after(error).await,
                 Err(error) => return Err(error),
             }

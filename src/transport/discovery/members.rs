@@ -121,6 +121,11 @@ pub(crate) fn cluster_of(list: &MemberListResponse) -> Option<u64> {
     list.header().map(|header| header.cluster_id()).filter(|cluster| *cluster != 0)
 }
 
+/// Returns whether the member that has made `list` is alone in its cluster.
+pub(super) fn is_lone(list: &MemberListResponse) -> bool {
+    cluster_of(list).is_some() && list.members().len() == 1
+}
+
 /// Returns whether the member that has made `list` advertises the address of `link`, and no other member does.
 /// Otherwise a tunnel or a proxy is in between, and advertised addresses mean nothing from here.
 async fn is_direct(list: &MemberListResponse, link: &Link, names: &Names) -> bool {

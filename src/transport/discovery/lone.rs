@@ -1,0 +1,136 @@
+//! Finds out whether the given endpoints lead to etcds that never formed a cluster. Each would grant the same lock.
+//!
+//! 1. Their ids cannot show that: all etcds with the default name have the same. A new lease can, since its id is
+//!    random.
+//! 2. Only a member that is alone is compared with others. One that has founded its cluster with others costs no
+//!    request.
+//! 3. The proof is that another endpoint does not know the lease, and that the member afterwards still does. A lease
+//!    that has ended is unknown everywhere. No error proves anything.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use etcd_client::{Client, ConnectOptions, Error};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::{Instant, timeout_at};
+use tonic::transport::Endpoint;
+
+use super::last_good::{Earlier, Outcome};
+use super::members::is_lone;
+use super::proof::founders;
+use super::route::Route;
+use crate::transport::connection::limits::LinkLimits;
+use crate::transport::connection::link::Link;
+use crate::transport::warnings;
+
+/// For so long at most, an endpoint that is silent delays the session of a lone member.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What an endpoint has said of the lease.
+enum LeaseAnswer {
+    Known,
+    /// The member with this name does not know it.
+    Unknown(String),
+    Nothing,
+}
+
+impl Route {
+    /// Fails, and says why, if `link` has just granted `lease`, and another endpoint is a separate etcd. Without an
+    /// answer by `until`, it only warns.
+    pub(crate) async fn check_one_cluster(&self, link: &Link, lease: i64, until: Instant) -> Result<(), String> {
+        let header = link.health.last_write();
+        let is_sole_founder = !founders(header.cluster_id, &[header.member_id]).is_empty();
+        if self.given.endpoints().len() == 1 || !is_sole_founder {
+            return Ok(());
+        }
+        let until = until.min(Instant::now() + COMPARISON_TIMEOUT);
+        if !matches!(timeout_at(until, link.member_list()).await, Ok(Ok(list)) if is_lone(&list)) {
+            return Ok(());
+        }
+        match timeout_at(until, self.ask_others(link, lease)).await {
+            Ok(LeaseAnswer::Known) => Ok(()),
+            Ok(LeaseAnswer::Unknown(other)) => Err(format!(
+                "{} and {other} are separate etcds, and each would grant the same lock: only the first knows the \
+                 session's lease. Let them form one cluster, or name only one",
+                self.names.of_link(link)
+            )),
+            Ok(LeaseAnswer::Nothing) | Err(_) => {
+                self.warn_of_lone_member(link);
+                Ok(())
+            }
+        }
+    }
+
+    /// Warns once that the endpoints may lead to separate etcds, if there are several.
+    pub(super) fn warn_of_lone_member(&self, link: &Link) {
+        if self.given.endpoints().len() > 1 {
+            let has_warned = self.has_warned_of_lone_member.swap(true, Ordering::Relaxed);
+            if !has_warned {
+                warnings::lone_member(&self.names.of_link(link));
+            }
+        }
+    }
+
+    /// Returns `Known` only if all endpoints know the lease, and `Unknown` only with proof.
+    async fn ask_others(&self, link: &Link, lease: i64) -> LeaseAnswer {
+        let Some(valid) = self.settings.last() else { return LeaseAnswer::Nothing };
+        let endpoints = self.settings.endpoints(&self.given.endpoints(), &valid);
+        let ask = |endpoint| self.ask_endpoint(endpoint, &valid.options, link, lease);
+        let mut answers: FuturesUnordered<_> = endpoints.iter().map(ask).collect();
+        let mut all = LeaseAnswer::Known;
+        while let Some(answer) = answers.next().await {
+            match answer {
+                LeaseAnswer::Known => {}
+                LeaseAnswer::Unknown(_) if still_knows(link, lease).await => return answer,
+                LeaseAnswer::Unknown(_) | LeaseAnswer::Nothing => all = LeaseAnswer::Nothing,
+            }
+        }
+        all
+    }
+
+    /// Returns the first answer of any address of `endpoint`. If one of them is that of `link`, it asks nobody.
+    async fn ask_endpoint(
+        &self,
+        endpoint: &Endpoint,
+        options: &ConnectOptions,
+        link: &Link,
+        lease: i64,
+    ) -> LeaseAnswer {
+        let Ok(Outcome::New(addresses)) = self.names.resolve(endpoint.uri(), Earlier::Usable).await else {
+            return LeaseAnswer::Nothing;
+        };
+        if addresses.contains(&link.at) {
+            return LeaseAnswer::Known;
+        }
+        let ask = async |at| {
+            // With facts of its own: what another etcd answers says nothing of the session's way.
+            let other = Link::connect(at, endpoint, LinkLimits::of(options), &Default::default()).await.ok()?;
+            let is_known = knows(&other, options, lease).await.ok()?;
+            Some(if is_known { LeaseAnswer::Known } else { LeaseAnswer::Unknown(self.names.of_link(&other)) })
+        };
+        let mut answers: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
+        while let Some(answer) = answers.next().await {
+            if let Some(answer) = answer {
+                return answer;
+            }
+        }
+        LeaseAnswer::Nothing
+    }
+}
+
+/// Logs in only if etcd tells nothing without.
+async fn knows(link: &Link, options: &ConnectOptions, lease: i64) -> Result<bool, Error> {
+    match has_lease(link.client(None).await?, lease).await {
+        Err(_) => has_lease(link.client(Some(options.clone())).await?, lease).await,
+        answer => answer,
+    }
+}
+
+async fn still_knows(link: &Link, lease: i64) -> bool {
+    let Ok(mut client) = link.client_with_token(link.token(), None).await else { return false };
+    client.lease_time_to_live(lease, None).await.is_ok_and(|reply| reply.granted_ttl() > 0 && reply.ttl() >= 0)
+}
+
+async fn has_lease(mut client: Client, lease: i64) -> Result<bool, Error> {
+    Ok(client.lease_time_to_live(lease, None).await?.ttl() != -1)
+}
