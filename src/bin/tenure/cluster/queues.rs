@@ -26,7 +26,7 @@ const MAX_HANDWRITTEN_KEYS: usize = 3;
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) waiter: Waiter,
-    /// The value in the key of a candidate, of a member of a group or of another client.
+    /// The value in the key of a candidate, of a member of a group or of another client of locks.
     pub(crate) value: Option<String>,
     pub(crate) holds: bool,
     /// For the lock of a partition: the number of the member that asked for it.
@@ -58,15 +58,16 @@ impl Place {
     }
 
     fn at(key: Arc<[u8]>, waiter: Waiter) -> Self {
-        // A key without a lease may be other data, such as a password.
-        let is_data = waiter.lease() == 0 && !states(&waiter) && !waiter.value().is_empty();
+        let stands = waiter.lease() != 0 && lease_of(waiter.key()) == format!("{:x}", waiter.lease());
+        // Any other key may be other data, such as a password.
+        let is_data = !stands && !states(&waiter) && !waiter.value().is_empty();
         let waiter = if is_data { without_value(&waiter) } else { waiter };
         let value = String::from_utf8_lossy(waiter.value());
-        let says = waiter.lease() != 0 && (!states(&waiter) || waiter.kind() == Some(Kind::Member));
+        let says = stands && (!states(&waiter) || waiter.kind() == Some(Kind::Member));
         let Purpose { member, pool } = Purpose::of(&waiter);
         Self {
             value: (says && !value.is_empty()).then(|| value.into_owned()),
-            stands: waiter.lease() != 0 && lease_of(waiter.key()) == format!("{:x}", waiter.lease()),
+            stands,
             holds: false,
             member,
             pool,
