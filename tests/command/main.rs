@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod browser;
 mod cli;
 mod cli_groups;
 mod elect;
@@ -19,6 +20,7 @@ mod log_recipe;
 mod messages;
 mod namespaces;
 mod operations;
+mod page;
 mod permissions;
 mod processes;
 mod promises;

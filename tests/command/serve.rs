@@ -1,178 +1,20 @@
 //! `tenure serve`: the page in a real browser, and what a monitoring system reads.
 
-use std::io;
-use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::browser::{Browser, Server, cells_of, holder_of, request, session};
 use crate::common::tools::{self, TENURE};
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tempfile::TempDir;
+use tenure::Partition;
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
-use tenure::{Partition, Session};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-
-/// `tenure serve` on a free port.
-struct Server {
-    child: Child,
-    address: SocketAddr,
-}
-
-impl Server {
-    async fn start(world: &World) -> TestResult<Self> {
-        Self::below(world, "").await
-    }
-
-    async fn below(world: &World, prefix: &str) -> TestResult<Self> {
-        let mut command = tools::command(TENURE);
-        command.args(["--endpoints", &world.etcd.endpoints().join(","), "serve", "--listen", "127.0.0.1:0", prefix]);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let mut lines = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines();
-        let line = soon("the address", lines.next_line()).await?.ok_or("it has ended")?;
-        let address = line.trim_start_matches("http://").trim_end_matches('/').parse()?;
-        Ok(Self { child, address })
-    }
-
-    async fn get(&self, path: &str) -> TestResult<Reply> {
-        Ok(request(self.address, "GET", path, "127.0.0.1", None).await?)
-    }
-}
-
-struct Reply {
-    head: String,
-    body: String,
-}
-
-async fn request(address: SocketAddr, method: &str, path: &str, host: &str, body: Option<&Value>) -> io::Result<Reply> {
-    let body = body.map(Value::to_string).unwrap_or_default();
-    let mut stream = TcpStream::connect(address).await?;
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    let mut stream = BufReader::new(stream);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        if stream.read_line(&mut head).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    let head = head.to_lowercase();
-    // ChromeDriver keeps the connection open all the same.
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-    let mut body = vec![0; length.ok_or(io::ErrorKind::InvalidData)?];
-    stream.read_exact(&mut body).await?;
-    Ok(Reply { head, body: String::from_utf8_lossy(&body).into_owned() })
-}
-
-/// A headless browser, driven through ChromeDriver.
-struct Browser {
-    /// It leads a process group, which the browser is in.
-    driver: Child,
-    address: SocketAddr,
-    session: String,
-    /// For its temporary files, of which it leaves some.
-    _dir: TempDir,
-}
-
-impl Browser {
-    /// `None` where none is installed.
-    async fn start() -> TestResult<Option<Self>> {
-        let dir = tempfile::tempdir()?;
-        let mut driver = Command::new("chromedriver");
-        let port = crate::common::port::Port::reserve()?;
-        driver.env("TMPDIR", dir.path()).arg(format!("--port={}", port.address.port()));
-        driver.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0).kill_on_drop(true);
-        let mut driver = match driver.spawn() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                crate::common::skip("chromedriver is not installed");
-                return Ok(None);
-            }
-            driver => driver?,
-        };
-        let mut lines = BufReader::new(driver.stdout.take().ok_or("it is piped")?).lines();
-        let mut line = async || soon("ChromeDriver", lines.next_line()).await;
-        while !line().await?.ok_or("ChromeDriver has ended")?.contains("started successfully") {}
-        tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-        let mut browser = Self { driver, address: port.address, session: String::new(), _dir: dir };
-        let mut arguments = vec!["--headless", "--disable-gpu", "--disable-quic", "--no-first-run"];
-        arguments.extend(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
-        arguments.extend(["--window-size=1000,700", "--hide-scrollbars"]);
-        if rustix::process::geteuid().is_root() {
-            // As root Chromium does not start with its sandbox.
-            arguments.push("--no-sandbox");
-        }
-        let options = json!({ "browserName": "chrome", "goog:chromeOptions": { "args": arguments } });
-        let opened = browser.call("POST", "", &json!({ "capabilities": { "alwaysMatch": options } })).await?;
-        browser.session = format!("/{}", opened["sessionId"].as_str().ok_or("it has an id")?);
-        Ok(Some(browser))
-    }
-
-    async fn call(&self, method: &str, path: &str, body: &Value) -> TestResult<Value> {
-        let path = format!("/session{}{path}", self.session);
-        let reply = soon("the browser", request(self.address, method, &path, "127.0.0.1", Some(body))).await?;
-        let mut reply: Value = serde_json::from_str(&reply.body)?;
-        if reply["value"]["error"].is_string() {
-            return Err(reply["value"].to_string().into());
-        }
-        Ok(reply["value"].take())
-    }
-
-    async fn open(&self, url: &str) -> TestResult {
-        self.call("POST", "/url", &json!({ "url": url })).await?;
-        Ok(())
-    }
-
-    /// What the script returns in the open page.
-    async fn run(&self, script: &str) -> Value {
-        let body = json!({ "script": script, "args": [] });
-        self.call("POST", "/execute/sync", &body).await.unwrap_or_else(|error| panic!("{script}: {error}"))
-    }
-
-    async fn close(self) -> TestResult {
-        self.call("DELETE", "", &json!({})).await?;
-        Ok(())
-    }
-}
-
-/// The browser would outlive its driver if a test fails.
-impl Drop for Browser {
-    fn drop(&mut self) {
-        if let Some(group) = self.driver.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
-async fn session(world: &World, identity: &str) -> TestResult<Session> {
-    Ok(world.builder().ttl(LONG).identity(identity).open().await?)
-}
-
-/// The cells of the table's row for a name, from the column "Held by" on.
-fn holder_of(name: &str) -> String {
-    format!(
-        "const row = [...document.querySelectorAll('#overview tbody tr')].find(row => row.cells[0].textContent === {});
-         return row ? [row.cells[1].textContent, row.cells[2].textContent, row.cells[5].textContent] : null;",
-        json!(name)
-    )
-}
-
-/// The first few cells of every row of a table.
-fn cells_of(table: &str, count: usize) -> String {
-    format!(
-        "return [...document.querySelectorAll('{table} tbody tr')]
-             .map(row => [...row.cells].slice(0, {count}).map(cell => cell.textContent));"
-    )
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
@@ -185,7 +27,7 @@ async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
         let held = one.mutex("jobs/reindex").lock().await?;
         let holder = holder_of("jobs/reindex");
         equals("the hold", json!(["mutex", "one", ""]), async || browser.run(&holder).await).await;
-        let leases = async || browser.run("return leases.size").await;
+        let leases = async || browser.run("return import('/modules/list.js').then(list => list.leases.size)").await;
         equals("its lease", json!(1), leases).await;
         let mut waiting = two.mutex("jobs/reindex").enqueue().await?;
         equals("the waiter", json!(["mutex", "one", "1"]), async || browser.run(&holder).await).await;
@@ -202,6 +44,7 @@ async fn holds_appear_move_and_go_while_the_page_is_open() -> TestResult {
             async |words: &str| browser.run(state).await.as_str().is_some_and(|state| state.starts_with(words));
         world.etcd.stop(0).await?;
         until("the page says that etcd is away", async || begins("etcd does not answer").await).await;
+        assert!(!browser.run("return document.body.innerText").await.to_string().contains("Nobody holds"));
         world.etcd.restart(0).await?;
         until("the page is live again", async || begins("Live").await).await;
         let held = two.mutex("after").lock().await?;
@@ -234,8 +77,13 @@ async fn the_page_says_that_it_is_cut_off_from_a_silent_server() -> TestResult {
         kill_process(process, Signal::CONT)?;
         says("Live").await;
 
-        // Behind a dead tunnel, the old stream never speaks again.
-        browser.run("events.onmessage = null; state('Stale', false)").await;
+        // Behind a dead tunnel, one request never ends.
+        let hang = "const real = fetch;
+                    window.fetch = (_, { signal }) => new Promise((_, fail) => {
+                        signal.onabort = () => { window.fetch = real; window.gaveUp = true; fail(); };
+                    })";
+        browser.run(hang).await;
+        browser.sees("return window.gaveUp", json!(true)).await;
         says("Live").await;
         Ok(())
     })
@@ -287,7 +135,7 @@ async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
         let one = session(world, "one").await?;
         let error = format!("<img src=x>{}", "x".repeat(300));
         one.once("report").claim("2026-11-27").await?.ok_or("it has run")?.fail(&error).await;
-        let last = "return document.querySelector('#job dd:last-child')?.textContent";
+        let last = "return document.querySelector('#job div:last-child dd')?.textContent";
         equals("the error", json!(error), async || browser.run(last).await).await;
         until("it is a finding", async || {
             browser.run("return !document.querySelector('#attention').hidden").await == true
@@ -413,7 +261,7 @@ async fn a_group_has_a_page_with_its_members_and_partitions() -> TestResult {
 
         browser.run("document.querySelector('#partitions tbody a').click()").await;
         let kind = "return document.querySelector('#queue tbody td:nth-child(3)')?.textContent";
-        equals("the queue of one", json!("partition"), async || browser.run(kind).await).await;
+        equals("the queue of one", json!("partition 0"), async || browser.run(kind).await).await;
         shutdown.cancel();
         soon("they stop", first).await??;
         soon("they stop", second).await??;
@@ -499,7 +347,7 @@ async fn five_thousand_names_can_be_searched() -> TestResult {
     browser.close().await
 }
 
-/// The browser would be busy with nothing else, since the queue is drawn again after each change.
+/// The browser would be busy with nothing else, since it compares the queue with all news.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
 async fn the_page_of_a_name_shows_the_first_of_a_long_queue() -> TestResult {
@@ -686,6 +534,32 @@ async fn monitoring_reads_metrics_json_and_health() -> TestResult {
         until("the health is well again", async || !is_away().await).await;
         session.close().await?;
         Ok(())
+    })
+    .await
+}
+
+/// The page does not use this stream, but scripts do.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stream_of_events_has_everything_first_and_then_the_changes() -> TestResult {
+    on_etcd(async |world| {
+        let session = session(world, "one").await?;
+        let held = session.mutex("a").lock().await?;
+        let server = Server::start(world).await?;
+        let mut stream = TcpStream::connect(server.address).await?;
+        stream.write_all(b"GET /events HTTP/1.0\r\n\r\n").await?;
+        let mut lines = BufReader::new(stream).lines();
+        let mut next = async || -> TestResult<Value> {
+            loop {
+                if let Some(data) = lines.next_line().await?.ok_or("it has ended")?.strip_prefix("data: ") {
+                    return Ok(serde_json::from_str(data)?);
+                }
+            }
+        };
+        let first = next().await?;
+        assert_eq!((&first["first"], &first["names"][0]["holders"]), (&json!(true), &json!(["one"])));
+        held.unlock().await?;
+        while next().await?["gone"] != json!(["a"]) {}
+        Ok(session.close().await?)
     })
     .await
 }

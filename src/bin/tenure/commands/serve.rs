@@ -4,6 +4,8 @@
 //! visitor does not cause requests to etcd.
 
 mod metrics;
+mod news;
+mod opened;
 mod pages;
 mod summary;
 
@@ -94,7 +96,7 @@ fn show(summary: &mut Summary, live: &mut Live) -> Arc<Shown> {
     Arc::new(summary.show(&live.model, away, SystemTime::now()))
 }
 
-/// In the JSON of `tenure ls`, `tenure show`, `tenure members` and `tenure partitions`.
+/// In the JSON of `tenure ls`, `tenure show`, `tenure members` and `tenure partitions`, or of the page.
 fn answer(question: Question, live: &Live) {
     let model = &live.model;
     let (answer, value): (_, Value) = match question {
@@ -104,6 +106,7 @@ fn answer(question: Question, live: &Live) {
             (answer, model.entries(&name).into_iter().map(entry).collect())
         }
         Question::Group(name, answer) => (answer, of_group(model, &name)),
+        Question::Details(opened, answer) => (answer, opened.details(model)),
     };
     // Whoever asked may be gone.
     let _ = answer.send(value);

@@ -157,7 +157,7 @@ pub(super) fn render(shown: &Shown) -> String {
     registry.register("names", "Names that are held or waited for, and jobs", names);
     let findings = Gauge::<i64>::default();
     findings.set(i64::try_from(shown.findings.len()).unwrap_or(i64::MAX));
-    registry.register("findings", "Names that need attention, as the page lists them", findings);
+    registry.register("findings", "Names that need attention, as the page counts them", findings);
     let handoffs = Counter::<u64>::default();
     handoffs.inc_by(shown.handoffs);
     registry.register("handoffs", "Hand-offs of all names", handoffs);

@@ -1,9 +1,11 @@
-//! The pages, the stream of changes behind them, and the JSON of the command. All of it only reads.
+//! The pages, the news behind them, and the JSON of the command. All of it only reads.
+//!
+//! A page asks for its news again and again. It does not keep `/events` open, because a browser has only six
+//! connections to a server for all its tabs.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -17,12 +19,13 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream::{Stream, unfold};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::metrics;
-use super::summary::{Row, Shown};
-use crate::cluster::shell::quoted;
+use super::news::{Sent, news};
+use super::opened::Opened;
+use super::summary::Shown;
 use crate::output::json_escapes;
 use crate::printable::printable;
 
@@ -30,21 +33,27 @@ use crate::printable::printable;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Changes are sent to a page at most this often.
-const PAGE_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// `/events` sends changes at most this often.
+const EVENT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A question to the task that has the model.
 pub(super) enum Question {
     Queues(oneshot::Sender<Value>),
     Queue(String, oneshot::Sender<Value>),
     Group(String, oneshot::Sender<Value>),
+    Details(Opened, oneshot::Sender<Value>),
 }
+
+type Answer<T = Response> = Result<T, StatusCode>;
 
 #[derive(Clone)]
 struct Pages {
     /// What all keys begin with that are shown.
     prefix: String,
     shown: watch::Receiver<Arc<Shown>>,
+    sent: Arc<Mutex<Sent>>,
     questions: mpsc::Sender<Question>,
 }
 
@@ -55,17 +64,30 @@ pub(super) fn routes(
     questions: mpsc::Sender<Question>,
 ) -> Router {
     let file = |kind: &'static str, text: &'static str| get(async move || ([(CONTENT_TYPE, kind)], text));
-    Router::new()
+    // Only the page uses these, so they may change with it. A name follows `=`, because a browser removes the parts `.`
+    // and `..` from a path.
+    let internal = [
+        ("/modules/draw.js", file(JAVASCRIPT, include_str!("page/modules/draw.js"))),
+        ("/modules/list.js", file(JAVASCRIPT, include_str!("page/modules/list.js"))),
+        ("/modules/news.js", file(JAVASCRIPT, include_str!("page/modules/news.js"))),
+        ("/modules/opened.js", file(JAVASCRIPT, include_str!("page/modules/opened.js"))),
+        ("/news/{after}", get(list_news)),
+        ("/news/{after}/name={name}", get(name_news)),
+        ("/news/{after}/group={name}", get(group_news)),
+    ];
+    internal
+        .into_iter()
+        .fold(Router::new(), |router, (path, handler)| router.route(path, handler))
         .route("/", file("text/html; charset=utf-8", include_str!("page/index.html")))
         .route("/style.css", file("text/css; charset=utf-8", include_str!("page/style.css")))
-        .route("/script.js", file("text/javascript; charset=utf-8", include_str!("page/script.js")))
+        .route("/script.js", file(JAVASCRIPT, include_str!("page/script.js")))
         .route("/events", get(events))
         .route("/api/queues", get(queues))
         .route("/api/queues/{*name}", get(queue))
         .route("/api/groups/{*name}", get(group))
         .route("/metrics", get(scrape))
         .route("/healthz", get(health))
-        .with_state(Pages { prefix, shown, questions })
+        .with_state(Pages { prefix, shown, sent: Arc::default(), questions })
         .layer(from_fn_with_state(listens_on, guard))
 }
 
@@ -115,27 +137,58 @@ async fn scrape(State(pages): State<Pages>) -> impl IntoResponse {
     ([(CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text)
 }
 
-async fn queues(State(pages): State<Pages>) -> Response {
-    pages.ask(Question::Queues).await
+async fn queues(State(pages): State<Pages>) -> Answer {
+    pages.ask(Question::Queues).await.map(reply)
 }
 
-async fn queue(State(pages): State<Pages>, Path(name): Path<String>) -> Response {
-    pages.ask(|answer| Question::Queue(name, answer)).await
+async fn queue(State(pages): State<Pages>, Path(name): Path<String>) -> Answer {
+    pages.ask(|answer| Question::Queue(name, answer)).await.map(reply)
 }
 
-async fn group(State(pages): State<Pages>, Path(name): Path<String>) -> Response {
-    pages.ask(|answer| Question::Group(name, answer)).await
+async fn group(State(pages): State<Pages>, Path(name): Path<String>) -> Answer {
+    pages.ask(|answer| Question::Group(name, answer)).await.map(reply)
+}
+
+async fn list_news(State(pages): State<Pages>, Path(after): Path<f64>) -> Response {
+    reply(pages.news_after(after))
+}
+
+async fn name_news(State(pages): State<Pages>, Path((after, name)): Path<(f64, String)>) -> Answer {
+    pages.news_with_details(after, Opened::Name(name)).await
+}
+
+async fn group_news(State(pages): State<Pages>, Path((after, name)): Path<(f64, String)>) -> Answer {
+    pages.news_with_details(after, Opened::Group(name)).await
+}
+
+fn reply(value: Value) -> Response {
+    ([(CONTENT_TYPE, "application/json")], json_escapes(&value.to_string())).into_response()
 }
 
 impl Pages {
-    async fn ask(&self, question: impl FnOnce(oneshot::Sender<Value>) -> Question) -> Response {
+    async fn ask(&self, question: impl FnOnce(oneshot::Sender<Value>) -> Question) -> Answer<Value> {
         let (sender, answer) = oneshot::channel();
         let _ = self.questions.send(question(sender)).await;
-        match answer.await {
-            Ok(value) => ([(CONTENT_TYPE, "application/json")], json_escapes(&value.to_string())).into_response(),
-            // The program is ending.
-            Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
-        }
+        // Without an answer, the program is ending.
+        answer.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
+    }
+
+    /// Returns the news for a page whose last news had this `time`.
+    fn news_after(&self, time: f64) -> Value {
+        let now = self.shown.borrow().clone();
+        let mut sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = sent.at(time);
+        sent.remember(&now);
+        drop(sent);
+        news(&self.prefix, last.as_deref(), &now)
+    }
+
+    /// One reply has all that a page shows, so no part of the page is older than its state says.
+    async fn news_with_details(&self, time: f64, opened: Opened) -> Answer {
+        let details = self.ask(|answer| Question::Details(opened, answer)).await?;
+        let mut news = self.news_after(time);
+        news["details"] = details;
+        Ok(reply(news))
     }
 }
 
@@ -144,7 +197,7 @@ async fn events(State(pages): State<Pages>) -> Sse<impl Stream<Item = Result<Eve
     let last: Option<Arc<Shown>> = None;
     let changes = unfold((pages, last), async |(mut pages, last)| {
         if last.is_some() {
-            tokio::time::sleep(PAGE_UPDATE_INTERVAL).await;
+            tokio::time::sleep(EVENT_INTERVAL).await;
             pages.shown.changed().await.ok()?;
         }
         let now = pages.shown.borrow_and_update().clone();
@@ -152,35 +205,6 @@ async fn events(State(pages): State<Pages>) -> Sse<impl Stream<Item = Result<Eve
         Some((Ok(event), (pages, Some(now))))
     });
     Sse::new(changes).keep_alive(KeepAlive::default())
-}
-
-/// What a page that knows `last` has to learn.
-fn news(prefix: &str, last: Option<&Shown>, now: &Shown) -> Value {
-    let known = |name: &str| last.and_then(|last| last.rows.get(name));
-    let is_new = |row: &&Arc<Row>| known(&row.name).is_none_or(|known| !Arc::ptr_eq(known, row));
-    let names = now.rows.values().filter(is_new).map(|row| {
-        let mut object = json!(**row);
-        if last.is_none() {
-            object["history"] = json!(now.histories.get(&row.name));
-        }
-        object
-    });
-    let gone = last.into_iter().flat_map(|last| last.rows.keys()).filter(|name| !now.rows.contains_key(*name));
-    let none = BTreeMap::new();
-    let leases =
-        now.leases.iter().filter(|(lease, answer)| last.map_or(&none, |last| &last.leases).get(*lease) != Some(answer));
-    json!({
-        "first": last.is_none(),
-        "prefix": prefix,
-        "demo": quoted(format!("{prefix}demo").as_bytes()),
-        "time": now.time,
-        "revision": now.revision,
-        "away": now.away,
-        "names": names.collect::<Vec<_>>(),
-        "gone": gone.collect::<Vec<_>>(),
-        "leases": leases.map(|(lease, (remaining, granted))| json!([lease, remaining, granted])).collect::<Vec<_>>(),
-        "attention": now.findings,
-    })
 }
 
 #[cfg(test)]

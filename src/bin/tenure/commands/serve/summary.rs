@@ -19,6 +19,9 @@ const HISTORY_POINTS: usize = 60;
 /// How many holders of a name are listed by their identity.
 const MAX_NAMED_HOLDERS: usize = 5;
 
+/// How many characters of a value the search looks at. A value may have a megabyte.
+const MAX_SEARCHED_CHARACTERS: usize = 256;
+
 /// A hold is compared with so many past holds of its name, if there are at least this many.
 const MAX_COMPARED_HOLDS: usize = 20;
 const MIN_COMPARED_HOLDS: usize = 3;
@@ -39,9 +42,6 @@ const TTL_ROUNDING: Duration = Duration::from_secs(1);
 /// Of how many jobs that have not run for long the last success is shown: of all, and of those in our namespace.
 const FORMER_JOBS: usize = 100;
 
-/// How many findings are shown at most.
-const MAX_FINDINGS: usize = 100;
-
 /// One name, a job, all partitions of one, or a pool, as the page shows it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(crate) struct Row {
@@ -56,6 +56,8 @@ pub(crate) struct Row {
     /// The identities of the first few who hold.
     pub(crate) holders: Vec<String>,
     pub(crate) more_holders: usize,
+    /// What else the search finds it by: the identities of the other holders, and the values of all holders.
+    pub(crate) keywords: Vec<String>,
     pub(crate) holding: usize,
     /// Of the first holder, in hex.
     pub(crate) lease: Option<String>,
@@ -82,6 +84,17 @@ pub(crate) struct Held {
 pub(crate) struct Finding {
     pub(crate) name: String,
     pub(crate) what: String,
+    #[serde(skip)]
+    concern: Concern,
+}
+
+/// What a finding is about, in the order of the list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Concern {
+    BlockedLock,
+    SlowLock,
+    Lease,
+    Job,
 }
 
 /// Everything that is shown, at one time.
@@ -95,6 +108,7 @@ pub(crate) struct Shown {
     pub(crate) histories: Arc<BTreeMap<String, Vec<u64>>>,
     /// By lease in hex: the seconds that remained when etcd last answered, and those for which it was granted.
     pub(crate) leases: BTreeMap<String, (u64, u64)>,
+    /// The most urgent first.
     pub(crate) findings: Vec<Finding>,
     /// The last successes of jobs that have not run for long, with their names. If a name comes twice, the first counts.
     pub(crate) former_jobs: Vec<(u64, String)>,
@@ -180,7 +194,7 @@ impl Summary {
             past.is_kept(is_listed, now) && (is_listed || !many)
         });
 
-        findings.truncate(MAX_FINDINGS);
+        findings.sort_by_key(|finding| finding.concern);
         let leases = listed.iter().filter_map(|listed| listed.holders().next()).filter_map(|holder| {
             let lease = holder.waiter.lease();
             let (granted, remaining) = model.lease(lease)?;
@@ -255,7 +269,10 @@ impl Summary {
             kind => (kind, None),
         };
         let first = listed.holders().next();
-        let mut identities = listed.identities(&model.sessions);
+        let mut holders: Vec<_> = listed.identities(&model.sessions).map(str::to_owned).collect();
+        let others = holders.split_off(holders.len().min(MAX_NAMED_HOLDERS));
+        let values = listed.holders().filter_map(|holder| holder.value.as_ref());
+        let values = values.map(|value| value.chars().take(MAX_SEARCHED_CHARACTERS).collect());
         let since = listed.places().filter(|place| !place.holds).filter_map(|place| place.waiter.since()).min();
         let held = listed.holders().filter_map(|holder| self.holds.get(&id(holder))).map(|(_, held)| *held);
         Row {
@@ -264,8 +281,9 @@ impl Summary {
             group: group.map(str::to_owned),
             occupancy: listed.occupancy(),
             job: listed.job.clone(),
-            holders: identities.by_ref().take(MAX_NAMED_HOLDERS).map(str::to_owned).collect(),
-            more_holders: identities.count(),
+            holders,
+            more_holders: others.len(),
+            keywords: others.into_iter().chain(values).collect(),
             holding: listed.holding(),
             lease: first.map(|holder| format!("{:x}", holder.waiter.lease())),
             held: held.min_by_key(|held| held.since),
@@ -278,15 +296,15 @@ impl Summary {
 
     /// What an operator should know of a name.
     fn judge(&self, listed: &Listed<'_>, row: &Row, model: &Model, now: SystemTime, findings: &mut Vec<Finding>) {
-        let mut find = |what: String| findings.push(Finding { name: row.name.clone(), what });
+        let mut find = |concern, what: String| findings.push(Finding { name: row.name.clone(), what, concern });
         if let Some(finding) = row.job.as_ref().and_then(JobReport::finding) {
-            find(finding);
+            find(Concern::Job, finding);
         }
 
         // Keys that keep nobody waiting may be other data, and an alert for them would never end.
         let is_in_use = listed.without_lease().count() < row.holding + row.waiting;
         if let Some(warning) = listed.without_lease().find_map(Place::warning).filter(|_| is_in_use) {
-            find(warning);
+            find(Concern::BlockedLock, warning);
         }
 
         // Leaders and members stay for as long as they run, and partitions move many at once.
@@ -300,14 +318,14 @@ impl Summary {
             let age = Duration::from_secs(seconds(now).saturating_sub(held.since));
             if age > LONG_HOLD_THRESHOLD.max(3 * *longest) {
                 let (age, longest) = (age.as_secs(), longest.as_secs());
-                find(format!("held for {age} s; the longest of the last holds took {longest} s"));
+                find(Concern::SlowLock, format!("held for {age} s; the longest of the last holds took {longest} s"));
             }
         }
 
         if let Some(before) = past.and_then(|past| past.waiting.iter().rev().nth(11))
             && row.waiting >= GROWING_QUEUE_THRESHOLD.max(2 * before)
         {
-            find(format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
+            find(Concern::SlowLock, format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
         }
 
         // Each number of a pool is a lock of its own.
@@ -315,7 +333,7 @@ impl Summary {
         let mut leases = holders.filter_map(|holder| model.lease(holder.waiter.lease()));
         if let Some((_, remaining)) = leases.find(|(granted, remaining)| *remaining + TTL_ROUNDING <= *granted / 4) {
             let seconds = (remaining + TTL_ROUNDING).as_secs();
-            find(format!("the holder's lease expires in less than {seconds} s unless it is renewed"));
+            find(Concern::Lease, format!("the holder's lease expires in less than {seconds} s unless it is renewed"));
         }
     }
 }

@@ -67,6 +67,17 @@ fn a_key_without_a_lease_is_reported() {
     assert_eq!(findings, [format!("{finding}; if nobody needs it: etcdctl del a/by-hand")]);
 }
 
+/// The page lists only the first findings.
+#[test]
+fn a_blocked_lock_comes_before_other_findings() {
+    let mut page = Page::new();
+    let waiter = says("one", "mutex");
+    page.model.apply(&[put("a/1-0", &waiter, 5), put("z/by-hand", "", 6), put("z/2-0", &waiter, 7)]);
+    page.learn(1, 20, 4);
+    let findings = page.findings_after(0);
+    assert!(findings[0].starts_with("z: the key") && findings[1].starts_with("a: "), "{findings:?}");
+}
+
 #[test]
 fn a_hold_that_takes_much_longer_than_the_last_ones_is_reported() {
     let mut page = Page::new();
