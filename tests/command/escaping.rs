@@ -63,7 +63,7 @@ async fn the_command_escapes_names_keys_identities_and_values() -> TestResult {
         let name = &format!("jobs/{HOSTILE}");
         let guard = session.mutex(name).lock().await?;
         let term = session.election("office").campaign(HOSTILE).await?;
-        // Another client's key, which says who it is by its own name.
+        // Another client's key, which says who it is by its own name. Its value is hidden.
         let lease = session.lease_id();
         let options = || Some(PutOptions::new().with_lease(lease));
         world.client().put(format!("office/{HOSTILE}"), HOSTILE, options()).await?;
@@ -72,7 +72,7 @@ async fn the_command_escapes_names_keys_identities_and_values() -> TestResult {
         assert!(ls.contains(&format!("jobs/{ESCAPED}")), "{ls}");
         assert_eq!(ls.lines().count(), 3, "a line for each name: {ls}");
         let show = says(world, &["show", "office"]).await?;
-        assert_eq!((show.lines().count(), show.matches(ESCAPED).count()), (3, 4), "{show}");
+        assert_eq!((show.lines().count(), show.matches(ESCAPED).count()), (3, 3), "{show}");
         for args in [
             &["show", name][..],
             &["lock", "--try", name],

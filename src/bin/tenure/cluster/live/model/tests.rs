@@ -272,11 +272,12 @@ fn a_value_is_kept_only_while_it_is_shown() {
         format!("{queues:?} {:?}", model.others).contains("115, 51, 99, 114, 101, 116")
     };
     let mut model = model();
-    model.apply(&[put("a/password", "s3cret", 5), data("a/token", "s3cret", 6)]);
+    let copied_lock = says("s3cret", "mutex");
+    model.apply(&[put("a/password", "s3cret", 5), data("a/copy", &copied_lock, 6)]);
     assert!(!has_value(&model));
-    model.apply(&[put("a/1-0", "", 7), put("a/password", "s3cret", 8)]);
+    model.apply(&[put("a/1-0", "", 7), put("a/password", "s3cret", 8), data("a/token", "s3cret", 8)]);
     assert!(!has_value(&model));
-    model.apply(&[data("a/token", "s3cret", 9)]);
+    model.apply(&[data("a/copy", &copied_lock, 9)]);
     assert!(has_value(&model));
     model.apply(&[gone("a/1-0", 10)]);
     assert!(!has_value(&model));
@@ -284,17 +285,18 @@ fn a_value_is_kept_only_while_it_is_shown() {
 
 #[test]
 fn a_read_of_values_takes_no_newer_value_back() {
-    let read = |value| Some(Queue::new("a".into(), vec![Place::of(data("a/x", value, 5).kv().unwrap())]));
+    let copied_lock = |identity| data("a/x", &says(identity, "mutex"), 5);
+    let read = |identity| Some(Queue::new("a".into(), vec![Place::of(copied_lock(identity).kv().unwrap())]));
     let mut model = model();
-    model.apply(&[data("a/x", "old", 5), put("a/1-0", "", 6)]);
+    model.apply(&[copied_lock("old"), put("a/1-0", "", 6)]);
     assert_eq!(model.take_unread().len(), 1);
-    model.apply(&[gone("a/1-0", 7), data("a/x", "new", 5), put("a/1-0", "", 9)]);
+    model.apply(&[gone("a/1-0", 7), copied_lock("new"), put("a/1-0", "", 9)]);
     for (answer, revision) in [(read("old"), 6), (None, 9), (read("new"), 9)] {
         assert_eq!(model.take_unread().len(), 1);
         model.fill("a".into(), answer, revision);
     }
     model.fill("a".into(), read("old"), 9);
-    assert_eq!(model.queue("a")[0].value.as_deref(), Some("new"));
+    assert_eq!(model.queue("a")[0].waiter.identity(), "new");
 }
 
 #[test]
