@@ -1,10 +1,14 @@
 //! The page of `tenure serve`, used as an operator uses it: in many tabs, with a mouse, and while names change.
 
+use std::process::Stdio;
+
 use crate::browser::{Browser, Server, cells_of, holder_of, session};
 use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
 use serde_json::{Value, json};
 use tenure::etcd_client::PutOptions;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::Command;
 
 const STATE: &str = "return document.querySelector('#state').textContent";
 
@@ -30,10 +34,10 @@ async fn mouse(browser: &Browser, actions: Value) -> TestResult {
     browser.call("POST", "/actions", &actions).await.map(drop)
 }
 
-async fn printed(world: &World, args: &[&str]) -> TestResult<String> {
+fn tenure(world: &World, args: &[&str]) -> Command {
     let mut command = tools::command(TENURE);
-    command.args(["--endpoints", &world.etcd.endpoints().join(",")]).args(args);
-    Ok(String::from_utf8(soon("it ends", command.output()).await?.stdout)?)
+    command.args(["--endpoints", &world.etcd.endpoints().join(",")]).args(args).kill_on_drop(true);
+    command
 }
 
 /// A browser has six connections to a server, and a page that is not on localhost lacks some of its features.
@@ -96,26 +100,27 @@ async fn the_focus_a_selection_and_a_click_survive_changes() -> TestResult {
         let selected = "return getSelection().toString()";
         browser.open(&format!("http://{}/", server.address)).await?;
         browser.sees(&holder_of("office"), json!(["election", "one", ""])).await;
+        browser.sees(&shows("etcdctl del stuck/by-hand"), json!(true)).await;
 
-        browser.run("window.link = document.querySelector('#overview td a'); link.focus()").await;
+        browser.run("window.office = document.querySelector('#overview td a'); office.focus()").await;
         browser.run(&select("#attention li")).await;
         world.client().put("blocked/by-hand", "", None).await?;
         let _blocked = two.mutex("blocked").enqueue().await?;
         browser.sees("return document.querySelectorAll('#attention li').length", json!(2)).await;
-        assert_eq!(browser.run("return document.activeElement === link").await, true);
+        assert_eq!(browser.run("return document.activeElement === office").await, true);
         let cure = browser.run(selected).await;
         assert!(cure.as_str().is_some_and(|cure| cure.ends_with("etcdctl del stuck/by-hand")), "{cure}");
 
         // A name appears above the link while the button is down. The page gets that news, and then the button is
         // released from within the page, so that a slow test cannot hold it for too long.
-        let moves = "const real = Response.prototype.json, top = link.getBoundingClientRect().top;
+        let moves = "const real = Response.prototype.json, top = office.getBoundingClientRect().top;
                      Response.prototype.json = async function () {
                          const news = await real.call(this);
                          if (!news.names.some(name => name.name === 'above')) return news;
-                         link.dispatchEvent(new PointerEvent('pointerdown', { bubbles: true }));
+                         office.dispatchEvent(new PointerEvent('pointerdown', { bubbles: true }));
                          setTimeout(() => {
-                             window.moved = link.getBoundingClientRect().top !== top;
-                             link.dispatchEvent(new PointerEvent('pointerup', { bubbles: true }));
+                             window.moved = office.getBoundingClientRect().top !== top;
+                             office.dispatchEvent(new PointerEvent('pointerup', { bubbles: true }));
                          });
                          return news;
                      }";
@@ -125,7 +130,7 @@ async fn the_focus_a_selection_and_a_click_survive_changes() -> TestResult {
         browser.sees(&holder_of("above"), json!(["mutex", "two", ""])).await;
 
         // A real click, with a change of the list between the press and the release.
-        let link = browser.run("return link").await;
+        let link = browser.run("return office").await;
         let press =
             json!([{ "type": "pointerMove", "origin": link, "x": 0, "y": 0 }, { "type": "pointerDown", "button": 0 }]);
         mouse(&browser, press).await?;
@@ -203,8 +208,14 @@ async fn only_a_key_that_ends_in_its_lease_shows_its_value() -> TestResult {
         for args in
             [&["ls", "--json"][..], &["ls", "--all", "--json"], &["show", "secrets"], &["show", "secrets", "--json"]]
         {
-            let output = printed(world, args).await?;
+            let output = String::from_utf8(soon("it ends", tenure(world, args).output()).await?.stdout)?;
             assert!(output.contains("password") && !output.contains("hunter2"), "{args:?}: {output}");
+        }
+        for (name, value) in [("secrets", ""), ("go", "10.0.0.7:80"), ("ours", "10.0.0.8:80")] {
+            let mut observer = tenure(world, &["observe", "--json", name]).stdout(Stdio::piped()).spawn()?;
+            let mut lines = BufReader::new(observer.stdout.take().ok_or("it is piped")?).lines();
+            let leader = soon("the leader", lines.next_line()).await?.ok_or("it has ended")?;
+            assert_eq!(serde_json::from_str::<Value>(&leader)?["value"], value);
         }
         session.close().await?;
         crate::fleet::forget_all(world).await

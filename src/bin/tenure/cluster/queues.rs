@@ -58,7 +58,7 @@ impl Place {
     }
 
     fn at(key: Arc<[u8]>, waiter: Waiter) -> Self {
-        let stands = waiter.lease() != 0 && lease_of(waiter.key()) == format!("{:x}", waiter.lease());
+        let stands = ends_in_lease(waiter.key(), waiter.lease());
         // Any other key may be other data, such as a password.
         let is_data = !stands && !states(&waiter) && !waiter.value().is_empty();
         let waiter = if is_data { without_value(&waiter) } else { waiter };
@@ -378,6 +378,11 @@ impl<'a> KeyPrefix<'a> {
         let is_name = !name.is_empty() && !name.starts_with('~') && !name.contains('\0');
         is_name.then_some(Self::Name(name))
     }
+}
+
+/// Returns whether a key ends with its own lease. The command shows the values of such keys only.
+pub(crate) fn ends_in_lease(key: &str, lease: i64) -> bool {
+    lease != 0 && lease_of(key) == format!("{lease:x}")
 }
 
 /// The lease in a key of a queue, in hex.

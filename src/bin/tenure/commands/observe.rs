@@ -6,6 +6,7 @@ use tokio_stream::StreamExt as _;
 
 use super::session::interruptible;
 use crate::args::Common;
+use crate::cluster::queues::ends_in_lease;
 use crate::connect;
 use crate::failure::{Exit, Failure, OTHER};
 use crate::output::{Output, base64_unless_text, with_field};
@@ -24,13 +25,14 @@ pub(crate) async fn observe(common: &Common, name: &str, output: Output) -> Resu
         while let Some(seen) = seen.next().await {
             match seen.map_err(failed)? {
                 Observation::Leader(leader) => {
-                    let value = String::from_utf8_lossy(leader.value());
+                    let bytes = if ends_in_lease(leader.key(), leader.lease()) { leader.value() } else { &[] };
+                    let value = String::from_utf8_lossy(bytes);
                     let token = leader.token();
                     let object = json!({
                         "event": "leader", "name": name, "value": value, "key": leader.key(),
                         "token": i64::from(token), "lease": format!("{:x}", leader.lease()),
                     });
-                    let object = with_field(object, "value_base64", base64_unless_text(leader.value()));
+                    let object = with_field(object, "value_base64", base64_unless_text(bytes));
                     output.line(format_args!("leader {name} token {token}: {value}"), &object).await?;
                 }
                 _ => output.line(format_args!("vacant {name}"), &json!({ "event": "vacant", "name": name })).await?,
