@@ -63,7 +63,11 @@ impl Renewer {
             let tried = self.try_first_grant(remaining.min(self.core.call_limit)).await;
             drop(permit);
             let error = match tried {
-                Ok(granted) => return self.unless_split(granted).await,
+                Ok(granted) => {
+                    // etcd has answered, so nobody must say meanwhile that the session waits for it.
+                    drop(opening);
+                    return self.unless_split(granted).await;
+                }
                 Err(error) => error,
             };
             let (error, limit) = match error {
