@@ -270,12 +270,13 @@ async fn a_slot_that_nobody_has_expanded_is_refused_also_with_keep() -> TestResu
 #[tokio::test]
 async fn a_slot_without_a_date_needs_keep() -> TestResult {
     on_etcd(async |world: &World| {
-        for slot in ["report-", "03", "nightly", "+%F)", ""] {
+        for slot in ["report-", "03", "nightly", "+%F)"] {
             for flags in [&["--quiet"][..], &["--again"], &["--at-most-once", "--try"]] {
                 let said = refusal(world, flags, slot).await?;
                 assert!(said.contains(&format!("{slot:?}")) && said.contains("--keep"), "{said}");
             }
         }
+        assert!(refusal(world, &["--keep=7d"], "").await?.contains("the slot is empty"));
         for slot in ["2026-11-27", "2026-11-27T03:00:00Z"] {
             assert_eq!(run_and_skip(world, &[], slot).await?, ["", ""], "{slot}");
         }

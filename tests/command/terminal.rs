@@ -50,6 +50,23 @@ async fn the_command_has_the_terminal() -> TestResult {
     .await
 }
 
+/// Otherwise a loop that retries would start the job again.
+#[tokio::test]
+async fn ctrl_c_ends_the_script_while_the_processes_of_a_failed_command_end() -> TestResult {
+    on_etcd(async |world: &World| {
+        let script = r#"trap \"\" TERM; sleep 600 & exit 3"#;
+        let around = format!("bash -c '{TENURE} lock name -- sh -c \"{script}\"; echo after'");
+        let (mut typing, mut keys) = in_terminal(world, &around)?;
+        while !typing.line().await?.contains("Ctrl-C kills them") {}
+        keys.write_all(b"\x03").await?;
+        while let Some(line) = soon("it ends", typing.lines.next_line()).await? {
+            assert!(!line.contains("after"), "{line}");
+        }
+        typing.ends_with(130).await
+    })
+    .await
+}
+
 /// A script that was started without a shell, as in a container, has nobody who could continue it after Ctrl-Z.
 #[tokio::test]
 async fn the_command_continues_after_ctrl_z_if_no_shell_could_continue_it() -> TestResult {

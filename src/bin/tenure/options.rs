@@ -56,7 +56,7 @@ pub(crate) struct HoldOptions {
     /// outlive CMD are killed, after 30s, and none after a signal to `tenure`.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
-    /// Print nothing about a long wait, a skipped slot, an ignored variable, or the daemons of a CMD that fails. For
+    /// Print nothing about a long wait, a skipped slot, an ignored variable, or what a CMD that fails has left. For
     /// cron, which mails all output.
     #[arg(long)]
     pub(crate) quiet: bool,

@@ -12,6 +12,9 @@ const CURE: &str = r#"sh -c 'exec tenure once JOB "$(date -u -I)" -- CMD'"#;
 
 /// Call it before any request: `--again` would forget the slot first.
 pub(super) fn check_slot(job: &str, slot: &str, keep: Option<Duration>) -> Result<(), Failure> {
+    if slot.is_empty() {
+        return Err(Failure::new(USAGE, format_args!("{job}: the slot is empty")));
+    }
     if looks_unexpanded(slot) {
         let reason = format!(
             "{job}: the slot '{slot}' looks unexpanded: no shell or template has replaced it, so later runs would be \

@@ -74,7 +74,7 @@ struct CommandEnd {
 enum EndCause {
     /// The command has returned an exit code but 0 by itself.
     Failure,
-    /// `tenure` had got a signal to end, whose sender can kill it. The sender of SIGHUP may only want a reload.
+    /// `tenure` has got a signal to end, whose sender can kill it. The sender of SIGHUP may only want a reload.
     Supervisor,
     /// The command was told to end for another reason, or a signal has ended it.
     Interruption,
@@ -90,6 +90,8 @@ pub(crate) struct Job<'a> {
     is_under_nohup: bool,
     /// When the processes were killed, because they did not end in time or after Ctrl-C.
     pub(crate) killed: Option<Instant>,
+    /// Ctrl-C has come after the command had failed. The script around `tenure` ends only if `tenure` ends by SIGINT.
+    pub(crate) is_interrupted: bool,
     /// The user knows that other processes outlive the command.
     has_noted_wait: bool,
     /// The signal that has stopped the command, until the command continues.
@@ -123,6 +125,7 @@ impl<'a> Job<'a> {
             hung_up: None,
             is_under_nohup: false,
             killed: None,
+            is_interrupted: false,
             has_noted_wait: false,
             stopped: None,
             must_stop: false,
@@ -244,19 +247,43 @@ impl<'a> Job<'a> {
             }
             if !self.has_noted_wait && end.at.elapsed() > SLOW_EXIT_THRESHOLD {
                 self.has_noted_wait = true;
-                self.note("the command has ended; holding until its other processes have ended (Ctrl-C kills them)");
+                self.note_rest(
+                    "the command has ended; holding until its other processes have ended (Ctrl-C kills them)",
+                );
             }
             tokio::select! {
-                signal = signals.ending() => match signal {
-                    Signal::INT if self.has_noted_wait => self.kill(),
-                    signal => self.tell(signal),
-                },
+                signal = signals.ending() => self.pass_on_to_rest(signal),
                 () = reach(self.kill_time()) => self.kill_as_overdue(),
                 () = sleep(EXIT_POLL_INTERVAL) => {}
             }
         }
         // Those that the system does not show.
         self.processes.kill();
+    }
+
+    fn pass_on_to_rest(&mut self, signal: Signal) {
+        if signal == Signal::INT && self.has_failed() && self.terminal.is_some() {
+            self.is_interrupted = true;
+        }
+        if let Some(end) = self.end.as_mut().filter(|_| signal != Signal::HUP) {
+            end.cause = EndCause::Supervisor;
+        }
+        match signal {
+            Signal::INT if self.has_noted_wait => self.kill(),
+            signal => self.tell(signal),
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.end.is_some_and(|end| end.cause == EndCause::Failure)
+    }
+
+    /// Prints a message on the processes that outlive the command. After an exit code, `--quiet` hides it.
+    fn note_rest(&self, message: impl fmt::Display) {
+        let is_hidden = self.has_failed() && self.under.is_some_and(|under| under.is_quiet);
+        if !is_hidden {
+            self.note(message);
+        }
     }
 
     fn kill_time(&self) -> Option<Instant> {
@@ -360,11 +387,12 @@ impl<'a> Job<'a> {
 
     /// Returns how the command has ended, and restores the terminal if the command could not.
     pub(crate) fn finish(self, signals: &mut Signals) -> io::Result<ExitStatus> {
-        let is_quiet = self.under.is_some_and(|under| under.is_quiet);
-        if self.end.is_some_and(|end| !is_quiet || end.cause != EndCause::Failure) {
+        if self.end.is_some() {
             for id in self.processes.spared() {
                 let id = id.as_raw_nonzero();
-                self.note(format_args!("process {id} has a session of its own, so it may be a daemon, and goes on"));
+                self.note_rest(format_args!(
+                    "process {id} has a session of its own, so it may be a daemon, and goes on"
+                ));
             }
         }
         let had_terminal = self.had_terminal;

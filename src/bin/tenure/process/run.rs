@@ -267,7 +267,9 @@ async fn watch(
     // If we have cut the work short, the exit code has to say so.
     let was_told = job.processes.end_request().is_some();
     let was_killed = job.killed.is_some();
+    let was_interrupted = job.is_interrupted;
     let exit = match Exit::of(job.finish(signals)?) {
+        _ if was_interrupted => Exit::by(Signal::INT),
         Exit::SUCCESS if was_killed => Exit::Code(LOST),
         _ if was_told && escalation == Escalation::Asked => Exit::Code(LOST),
         exit => exit,
