@@ -243,6 +243,9 @@ impl Partitions {
 
     /// Returns which member has which partition, in the order of their numbers.
     ///
+    /// If a replica has joined again after a lost lease, and still keeps a lost guard, the partitions of its old lease
+    /// show no holder. Their keys block them until that lease ends.
+    ///
     /// # Errors
     ///
     /// [`Error::InvalidName`], [`Error::InvalidOption`] if the number of partitions is 0 or above 100,000, and an error

@@ -3,6 +3,7 @@
 //! 1. A few streams follow each move. The others stay, so that they do not fill the new connection.
 //! 2. Those follow, too, once their member renews in a term of Raft that is past. A leader whose disk hangs goes on
 //!    acknowledging renewals after it was replaced, while the new leader lets the leases expire.
+//!    The price: they also leave a member that only lags, and can then fill the streams that a proxy allows.
 //! 3. Each stream goes by its own replies, because a proxy may give each one to another member.
 
 use std::collections::BTreeSet;
