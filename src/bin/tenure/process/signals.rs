@@ -73,7 +73,7 @@ impl Signals {
     }
 
     /// Does the same for a signal that nobody has read yet, and reads it. Otherwise [`ending`](Self::ending) would
-    /// return it later, as if it were a second one.
+    /// return it later, as if it were a second one. The price: two signals at that moment can count as one.
     pub(crate) async fn read_told_to_end(&mut self) -> Option<Signal> {
         let signal = self.told_to_end()?;
         let _ = timeout(SIGNAL_DELAY_LIMIT, self.ending()).await;
