@@ -23,7 +23,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::metrics;
-use super::news::{Sent, news};
+use super::news::{Sent, keeps_details, news, state};
 use super::opened::Opened;
 use super::summary::Shown;
 use crate::output::json_escapes;
@@ -150,7 +150,8 @@ async fn group(State(pages): State<Pages>, Path(name): Path<String>) -> Answer {
 }
 
 async fn list_news(State(pages): State<Pages>, Path(after): Path<f64>) -> Response {
-    reply(pages.news_after(after))
+    let (last, now) = pages.advance(after);
+    reply(news(&pages.prefix, last.as_deref(), &now))
 }
 
 async fn name_news(State(pages): State<Pages>, Path((after, name)): Path<(f64, String)>) -> Answer {
@@ -173,21 +174,20 @@ impl Pages {
         answer.await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
     }
 
-    /// Returns the news for a page whose last news had this `time`.
-    fn news_after(&self, time: f64) -> Value {
+    /// Returns the summary that a page has got at this `time`, and the one that it gets now.
+    fn advance(&self, time: f64) -> (Option<Arc<Shown>>, Arc<Shown>) {
         let now = self.shown.borrow().clone();
-        let mut sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = sent.at(time);
-        sent.remember(&now);
-        drop(sent);
-        news(&self.prefix, last.as_deref(), &now)
+        let last = self.sent.lock().unwrap_or_else(PoisonError::into_inner).advance(time, &now);
+        (last, now)
     }
 
-    /// One reply has all that a page shows, so no part of the page is older than its state says.
+    /// One reply covers all that a page shows, so no part of the page is older than its state says.
     async fn news_with_details(&self, time: f64, opened: Opened) -> Answer {
-        let details = self.ask(|answer| Question::Details(opened, answer)).await?;
-        let mut news = self.news_after(time);
-        news["details"] = details;
+        let (last, now) = self.advance(time);
+        let mut news = state(&self.prefix, &now);
+        if !last.is_some_and(|last| keeps_details(&last, &now)) {
+            news["details"] = self.ask(|answer| Question::Details(opened, answer)).await?;
+        }
         Ok(reply(news))
     }
 }

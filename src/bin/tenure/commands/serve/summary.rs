@@ -83,6 +83,8 @@ pub(crate) struct Held {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Finding {
     pub(crate) name: String,
+    /// As in the name's row.
+    group: Option<String>,
     pub(crate) what: String,
     #[serde(skip)]
     concern: Concern,
@@ -296,7 +298,9 @@ impl Summary {
 
     /// What an operator should know of a name.
     fn judge(&self, listed: &Listed<'_>, row: &Row, model: &Model, now: SystemTime, findings: &mut Vec<Finding>) {
-        let mut find = |concern, what: String| findings.push(Finding { name: row.name.clone(), what, concern });
+        let mut find = |concern, what: String| {
+            findings.push(Finding { name: row.name.clone(), group: row.group.clone(), what, concern })
+        };
         if let Some(finding) = row.job.as_ref().and_then(JobReport::finding) {
             find(Concern::Job, finding);
         }

@@ -1,7 +1,7 @@
 // Starts the page, and draws what all pages have: the state and the findings.
 
 import { $, child, children, content, linkTo, show, text } from "./modules/draw.js";
-import { drawList, learn, names, startList } from "./modules/list.js";
+import { drawList, learn, startList } from "./modules/list.js";
 import { follow } from "./modules/news.js";
 import { drawOpened, startOpened } from "./modules/opened.js";
 
@@ -17,8 +17,8 @@ function drawFindings({ attention, more_attention }) {
     "li",
     attention,
     ({ name, what }) => name + what.replace(/\d/g, ""),
-    (item, { name, what }) => {
-      content(item, linkTo(name, names.get(name)?.group));
+    (item, { name, group, what }) => {
+      content(item, linkTo(name, group));
       text(child(item, "span"), `: ${what}`);
     },
   );
@@ -29,13 +29,16 @@ function drawFindings({ attention, more_attention }) {
 
 /** @param {import("./modules/news.js").News} news */
 function take(news) {
-  learn(news);
   drawFindings(news);
   text($("#revision"), `revision ${news.revision}`);
   text($("#prefix"), news.prefix ? `prefix ${news.prefix}` : "no prefix");
   text($("#empty code"), `tenure lock ${news.demo ?? "NAME"}`);
-  if (news.details) drawOpened(opened, news.details, news.time);
-  else drawList();
+  if (!opened) {
+    learn(news);
+    drawList();
+  } else if (news.details) {
+    drawOpened(opened, news.details, news.time);
+  }
 }
 
 /**

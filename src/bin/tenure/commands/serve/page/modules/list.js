@@ -9,7 +9,7 @@ const BUCKET = 5; // seconds of hand-offs in one point of the line
 const POINTS = 60;
 
 /** @type {Map<string, Listed>} What the server says of each name, with its line of hand-offs. */
-export const names = new Map();
+const names = new Map();
 /** @type {Map<string | null, [number, number]>} The seconds that remained when etcd last answered, and those granted. */
 export const leases = new Map();
 

@@ -19,6 +19,7 @@
  */
 
 /**
+ * Only the list gets `first`, `names`, `gone` and `leases`. The page of a name gets `details` if they may have changed.
  * @typedef {object} News
  * @property {boolean} first It has all names, and not only those that have changed.
  * @property {string} prefix
@@ -29,7 +30,7 @@
  * @property {Name[]} names
  * @property {string[]} gone
  * @property {[string, number, number][]} leases
- * @property {{ name: string, what: string }[]} attention
+ * @property {{ name: string, group: string | null, what: string }[]} attention
  * @property {number} more_attention
  * @property {import("./opened.js").Details} [details]
  */
