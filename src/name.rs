@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::error::{Error, Result};
+use crate::length::{TOO_LONG, overlong, overlong_name};
 use crate::numbered::numbered;
 use crate::owner::number_of;
 use crate::sync::lock;
@@ -37,11 +38,18 @@ pub(crate) struct Name {
 
 impl Name {
     pub(crate) fn new(namespace: &str, name: &str) -> Result<Self> {
-        let invalid = |reason| Error::InvalidName { name: name.to_owned(), reason };
+        if let Some(beginning) = overlong_name(name) {
+            return Err(too_long(beginning));
+        }
         if let Some(reason) = flaw(name) {
-            return Err(invalid(reason));
+            return Err(Error::InvalidName { name: name.to_owned(), reason });
         }
         Ok(Self { name: name.into(), prefix: format!("{namespace}{name}/").into() })
+    }
+
+    /// Checks that `NAME/N` can be a name, too.
+    pub(crate) fn check_numbers(&self) -> Result<()> {
+        overlong(&self.name).map_or(Ok(()), |beginning| Err(too_long(beginning)))
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -167,21 +175,21 @@ pub(crate) fn is_child(prefix: &str, key: &[u8]) -> bool {
     !key[prefix.len()..].contains(&b'/')
 }
 
-/// Returns whether `prefix` may be too long for etcd. Every etcd reads a request of 512 KiB, and a watch has its prefix
-/// twice.
-pub(crate) fn is_long(prefix: &[u8]) -> bool {
-    prefix.len() > 200_000
+fn too_long(beginning: String) -> Error {
+    Error::InvalidName { name: beginning, reason: TOO_LONG }
 }
 
-/// Returns the error for a name that has made a request too large for etcd.
-pub(crate) fn too_long(name: &str) -> Error {
-    let reason = "it is too long: a request contains it several times, and etcd limits a request to \
-                  `--max-request-bytes`, 1.5 MiB by default";
-    Error::InvalidName { name: name.to_owned(), reason }
+/// Checks the length of a text that is no name, and that the caller has given as `option`.
+pub(crate) fn check_length(option: &'static str, text: &str) -> Result<()> {
+    let invalid = |beginning| Error::InvalidOption { option, reason: format!("{beginning:?}: {TOO_LONG}") };
+    overlong(text).map_or(Ok(()), |beginning| Err(invalid(beginning)))
 }
 
 /// Checks a key that the caller chose, below the namespace.
 pub(crate) fn check_key(key: &str) -> Result<()> {
+    if let Some(beginning) = overlong(key) {
+        return Err(too_long(beginning));
+    }
     let reason = if key.is_empty() {
         "it is empty"
     } else if key.ends_with('/') {
@@ -196,6 +204,7 @@ pub(crate) fn check_key(key: &str) -> Result<()> {
 
 /// Checks a namespace: empty, or what can be a name, followed by a slash. A slash alone is one, too.
 pub(crate) fn check_namespace(namespace: &str) -> Result<()> {
+    check_length("namespace", namespace)?;
     let reason = match namespace {
         "" => None,
         _ if !namespace.ends_with('/') => Some("it must end with a slash"),
@@ -257,6 +266,17 @@ mod tests {
         for bad in ["", "a\0b", "~session"] {
             let error = Name::new("", bad).unwrap_err();
             assert!(error.to_string().contains(&format!("{bad:?}")), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_limit_counts_bytes_but_not_the_last_number() {
+        let longest = "é".repeat(8_192);
+        assert!(Name::new("", &longest).unwrap().check_numbers().is_ok());
+        assert!(Name::new("", &format!("{longest}/4294967295")).unwrap().check_numbers().is_err());
+        for more in ["x", "/", "/07", "/7/7"] {
+            let error = Name::new("", &format!("{longest}{more}")).unwrap_err().to_string();
+            assert_eq!(error, format!("invalid name \"{}...\": it has more than 16384 bytes", "é".repeat(40)));
         }
     }
 

@@ -191,7 +191,7 @@ impl NumberPool {
         if self.count == 0 {
             return Err(Error::InvalidOption { option: "numbers", reason: "there must be one at least".to_owned() });
         }
-        self.waiters.check()
+        self.waiters.queue.name()?.check_numbers()
     }
 
     /// Takes a number if one is free and nobody waits. A try fails only if somebody else has succeeded.

@@ -272,7 +272,7 @@ impl Partitions {
     }
 
     fn check(&self) -> Result<()> {
-        self.group.queue.name()?;
+        self.group.queue.name()?.check_numbers()?;
         if !(1..=MAX_COUNT).contains(&self.count) {
             let reason = format!("there must be one at least, and {MAX_COUNT} at most, but there are {}", self.count);
             return Err(Error::InvalidOption { option: "partitions", reason });

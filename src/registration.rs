@@ -56,7 +56,8 @@ impl Session {
     /// # Errors
     ///
     /// - [`Error::KeyTaken`](crate::Error::KeyTaken) if the key exists with another lease or without one.
-    /// - [`Error::InvalidName`](crate::Error::InvalidName) if the key is empty, ends with a slash or begins with `~`.
+    /// - [`Error::InvalidName`](crate::Error::InvalidName) if the key is empty, has more than 16,384 bytes, ends with a
+    ///   slash or begins with `~`.
     /// - [`Error::Closed`](crate::Error::Closed) if the session is closed first.
     /// - [`Error::Etcd`](crate::Error::Etcd) if etcd refuses. An outage of etcd is no error.
     ///

@@ -15,7 +15,10 @@ use std::path::Path;
 
 /// From the lowest layer to the highest. A folder stands for its files.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("plain data", &["backoff", "clock", "error", "kind", "name", "numbered", "owner", "printable", "sync", "token"]),
+    (
+        "plain data",
+        &["backoff", "clock", "error", "kind", "length", "name", "numbered", "owner", "printable", "sync", "token"],
+    ),
     ("engine", &["engine"]),
     ("runtime", &["workers"]),
     ("telemetry", &["telemetry"]),

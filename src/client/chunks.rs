@@ -1,4 +1,4 @@
-//! Reads many keys with few requests, however short etcd's transactions have to be (`--max-txn-ops`).
+//! Reads many keys with few requests, however small they have to be (`--max-txn-ops`, `--max-request-bytes`).
 
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse};
 use tonic::Code;
@@ -26,7 +26,9 @@ impl Requests {
                     found.extend(more);
                     keys = rest;
                 }
-                Err(error) if error.has_too_many_operations() && chunk.len() > 1 => size = chunk.len() / 2,
+                Err(error) if chunk.len() > 1 && (error.has_too_many_operations() || error.is_too_large()) => {
+                    size = chunk.len() / 2;
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -70,8 +70,6 @@ impl Kv {
     pub(crate) async fn delete(&mut self, key: Vec<u8>) -> Result<DeleteResponse, Error> {
         let sent = self.known();
         let reply = self.client.delete(key.clone(), None).await;
-        // The key is the first and only field of the request, and prost encodes bytes alone in the same way.
-        let reply = reply.map_err(|error| note_size(error, key.encoded_len()));
         let reply = reply.map_err(|error| name_keys(error, || vec![key]))?;
         self.hear(&sent, reply.header());
         Ok(reply)

@@ -15,5 +15,4 @@ pub(crate) mod multiplex;
 pub(crate) mod relay;
 pub(crate) mod runtimes;
 pub(crate) mod shared;
-pub(crate) mod size;
 pub(crate) mod token;

@@ -11,6 +11,7 @@ use std::{fmt, io, iter};
 use tonic::{Code, Status};
 
 use super::denied::DENIED;
+use super::remark::with_remark;
 
 /// What a failed call means for the next one. Whoever forgets the request, or retries a write that does harm twice,
 /// also asks [`is_without_effect`].
@@ -117,16 +118,21 @@ pub(crate) fn is_without_effect(error: &etcd_client::Error) -> bool {
 
 /// Notes in `error` if gRPC has refused the request itself, which has `size` bytes. Only the size tells this from a
 /// reply that is too large for `grpc-proxy`, which has the same words.
-pub(crate) fn note_size(mut error: etcd_client::Error, size: usize) -> etcd_client::Error {
+///
+/// etcd's own refusal names neither the size nor its limit, so it gets a remark.
+pub(crate) fn note_size(error: etcd_client::Error, size: usize) -> etcd_client::Error {
+    let etcd_client::Error::GRpcStatus(mut status) = error else { return error };
+    if status.message() == TOO_LARGE {
+        return with_remark(status, format!("({size} bytes, and the limit is etcd's `--max-request-bytes`)")).into();
+    }
+
     // The first is from a server, the second from `grpc-proxy` if it does not pass the request on.
     let beginnings =
         ["grpc: received", "trying to send"].map(|verb| format!("{verb} message larger than max ({size} vs. "));
-    if let etcd_client::Error::GRpcStatus(status) = &mut error
-        && beginnings.iter().any(|beginning| status.message().starts_with(beginning))
-    {
+    if beginnings.iter().any(|beginning| status.message().starts_with(beginning)) {
         status.set_source(std::sync::Arc::new(TooLargeToRead));
     }
-    error
+    status.into()
 }
 
 /// Returns whether it is proved that the request itself was too large.

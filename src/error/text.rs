@@ -112,7 +112,7 @@ pub(crate) fn explain(error: &etcd_client::Error) -> String {
         return printable(&format!("{message} {remark}")).into_owned();
     }
     if let Some((size, limit)) = sizes(message) {
-        return too_large(size, limit);
+        return format!("the message is too large: {size} bytes, where {limit} are allowed");
     }
     let said = printable(&said(status)).into_owned();
     let text = hint(status).map_or_else(|| said.clone(), |hint| format!("{hint} ({said})"));
@@ -192,9 +192,4 @@ pub(super) fn sizes(message: &str) -> Option<(usize, usize)> {
     }
     let mut numbers = message.split(|letter: char| !letter.is_ascii_digit()).filter_map(|number| number.parse().ok());
     Some((numbers.next()?, numbers.next()?))
-}
-
-/// What was sent or asked for has `size` bytes.
-pub(super) fn too_large(size: usize, limit: usize) -> String {
-    format!("the message is too large: {size} bytes, where {limit} are allowed")
 }

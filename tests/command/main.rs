@@ -17,6 +17,7 @@ mod jobs;
 mod kine;
 mod late_helper;
 mod log_recipe;
+mod long_names;
 mod messages;
 mod namespaces;
 mod operations;

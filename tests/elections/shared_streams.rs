@@ -316,55 +316,6 @@ async fn runtimes_that_take_turns_with_a_viewer_do_not_wait_for_each_other() -> 
     Ok(())
 }
 
-/// A watch has its name twice, and by default etcd reads no request above 2 MiB.
-fn long_name() -> String {
-    "x".repeat(1_100_000)
-}
-
-fn assert_too_long(error: &Error) {
-    let text = error.to_string();
-    assert!(matches!(error, Error::InvalidName { .. }), "{text:.300}");
-    assert!(text.contains("--max-request-bytes") && text.len() < 1_000, "{text:.300}");
-}
-
-/// etcd ends a whole stream for one request that is too large.
-#[tokio::test]
-async fn a_name_that_is_too_long_ends_no_other_watch() -> TestResult {
-    let world = World::start().await?;
-    let session = world.builder().ttl(LONG).open().await?;
-    let mut other = started(session.election("e").observe()).await?;
-    let election = session.election(long_name());
-    let refusal = soon("a refusal", election.observe().await?.next()).await.unwrap().unwrap_err();
-    sees_all(&world.client(), "e", &mut other, 0..3).await?;
-    assert_too_long(&refusal);
-    Ok(())
-}
-
-/// A group is watched on the stream that all waiters of the session need.
-#[tokio::test]
-async fn a_name_that_is_too_long_is_invalid_for_candidates_and_groups() -> TestResult {
-    let world = World::start().await?;
-    let session = world.builder().ttl(LONG).open().await?;
-    assert_too_long(&soon("a refusal", session.group(long_name()).wait_for(1)).await.unwrap_err());
-    for name in [long_name(), "x".repeat(400_000)] {
-        assert_too_long(&soon("a refusal", session.election(&name).campaign("")).await.unwrap_err());
-        assert_too_long(&soon("a refusal", session.mutex(&name).lock()).await.unwrap_err());
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_long_name_works_if_the_limit_of_etcd_was_raised() -> TestResult {
-    let world = World::on(Etcd::start_with(&["--max-request-bytes", "10000000"]).await?).await?;
-    let session = world.builder().ttl(LONG).open().await?;
-    assert!(soon("the members", session.group(long_name()).observe().await?.next()).await.unwrap()?.is_empty());
-    let election = session.election(long_name());
-    let mut observer = started(election.observe()).await?;
-    let _term = soon("it leads", election.campaign("1")).await?;
-    assert_eq!(next_value(&mut observer).await?, Some(1));
-    Ok(())
-}
-
 /// etcd has compacted the last revision that the observer has seen, but none of the changes.
 #[tokio::test(start_paused = true)]
 async fn an_observer_of_a_quiet_election_skips_no_leader_after_a_compaction() -> TestResult {

@@ -9,7 +9,8 @@ use crate::common::mesh::{ENVOY, Fate, Mesh, TXN};
 use crate::common::tools::{self, TENURE};
 use crate::common::{self, LONG, TestResult, World, on_etcd, opened, secured, soon, until};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
-use tenure::{Error, Observation, Role, Session};
+use tenure::testing::Etcd;
+use tenure::{Error, Observation, Session};
 use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt as _;
 
@@ -18,14 +19,15 @@ const MB: usize = 1_000_000;
 /// A retry would come within 160 ms.
 const QUIET: Duration = Duration::from_millis(400);
 
-/// The text of a refusal, which names both sizes.
+/// The text of a refusal, which names the size and the limit.
 fn refusal(error: &Error, size: usize) -> String {
     let Error::Etcd { message, .. } = error else { panic!("{error:?}") };
     assert!(error.to_string().contains(message.as_str()), "{error}");
     let numbers = message.split(|letter: char| !letter.is_ascii_digit()).filter_map(|number| number.parse().ok());
     let numbers: Vec<usize> = numbers.collect();
     assert!(numbers.iter().any(|number| (size..size + 1_000).contains(number)), "no size: {message}");
-    assert!(numbers.iter().any(|number| (1_500_000..size).contains(number)), "no limit: {message}");
+    let has_limit = numbers.iter().any(|number| (1_500_000..size).contains(number));
+    assert!(has_limit || message.contains("--max-request-bytes"), "no limit: {message}");
     message.clone()
 }
 
@@ -61,20 +63,27 @@ async fn a_proposal_that_is_too_large_is_an_error_at_once() -> TestResult {
     .await
 }
 
+/// Refuses every write with a [`long_name`].
+async fn with_a_low_limit() -> TestResult<World> {
+    World::on(Etcd::start_with(&["--max-request-bytes=10000"]).await?).await
+}
+
+fn long_name() -> String {
+    "x".repeat(16_000)
+}
+
 #[tokio::test]
 #[ignore = "long"]
-async fn a_name_that_is_too_long_costs_no_other_lock() -> TestResult {
-    on_etcd(async |world: &World| {
-        let session = world.etcd.session(Duration::from_secs(4)).await?;
-        let guard = session.mutex("name").lock().await?;
-        let error = session.mutex("x".repeat(1_600_000)).try_lock().await.unwrap_err();
-        assert!(matches!(error, Error::InvalidName { .. }), "{error}");
-        // A session gives its lease up if etcd refuses a deletion for one TTL. It tries at least every 2 s.
-        let lost = timeout(session.ttl() + Duration::from_secs(3), guard.lost()).await;
-        assert!(lost.is_err(), "{lost:?}");
-        Ok(guard.unlock().await?)
-    })
-    .await
+async fn a_name_that_etcd_refuses_costs_no_other_lock() -> TestResult {
+    let world = with_a_low_limit().await?;
+    let session = world.etcd.session(Duration::from_secs(4)).await?;
+    let guard = session.mutex("name").lock().await?;
+    let error = session.mutex(long_name()).try_lock().await.unwrap_err();
+    assert!(error.to_string().contains("--max-request-bytes"), "{error}");
+    // A session gives its lease up if etcd refuses a deletion for one TTL. It tries at least every 2 s.
+    let lost = timeout(session.ttl() + Duration::from_secs(3), guard.lost()).await;
+    assert!(lost.is_err(), "{lost:?}");
+    Ok(guard.unlock().await?)
 }
 
 /// Makes a call that is refused, and checks that the session sends exactly so many `writes` for it. The first `lost` of
@@ -97,69 +106,48 @@ async fn costs(endpoint: &str, lost: usize, writes: usize, call: impl AsyncFn(&S
     Ok(session.close().await?)
 }
 
-async fn lock(session: &Session, length: usize) -> Error {
-    session.mutex("x".repeat(length)).lock().await.unwrap_err()
+async fn campaign(session: &Session, size: usize) -> Error {
+    session.election("office").campaign(vec![b'x'; size]).await.unwrap_err()
 }
 
-async fn register(session: &Session, length: usize) -> Error {
-    session.register("x".repeat(length), "").await.unwrap_err()
+async fn register(session: &Session, size: usize) -> Error {
+    session.register("key", vec![b'x'; size]).await.unwrap_err()
 }
 
 #[tokio::test]
-async fn a_key_that_is_too_long_is_sent_once() -> TestResult {
+async fn a_value_that_is_too_large_is_sent_once() -> TestResult {
     on_etcd(async |world: &World| {
         let member = &world.etcd.endpoints()[0];
-        costs(member, 0, 1, async |session| lock(session, 1_600_000).await).await?;
-        costs(member, 0, 1, async |session| register(session, MB).await).await
+        costs(member, 0, 1, async |session| campaign(session, 3 * MB).await).await?;
+        costs(member, 0, 1, async |session| register(session, 3 * MB).await).await
     })
     .await
 }
 
-/// It has no caller to whom it could return the refusal.
-#[tokio::test]
-async fn a_role_asks_once_for_a_name_that_is_too_long() -> TestResult {
-    let world = World::start().await?;
-    let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
-    let session = opened(|| secured::builder(&mesh.endpoint).ttl(LONG)).await?;
-    let mut role = session.election("x".repeat(1_600_000)).role();
-    let reads = || mesh.ranges().iter().filter(|range| range.start.len() > MB).count();
-    until("it has asked", async || reads() > 0).await;
-    sleep(QUIET).await;
-    assert_eq!(reads(), 1);
-    assert!(role.has_changed().is_ok() && *role.borrow() == Role::Unknown);
-    session.close().await?;
-    soon("the channel closes", role.wait_for(|_| false)).await.unwrap_err();
-    Ok(())
-}
-
 /// The proxy reads these requests, and has words of its own when it does not pass them on.
 #[tokio::test]
-async fn a_key_that_is_too_long_for_grpc_proxy_is_sent_once() -> TestResult {
+async fn a_value_that_is_too_large_for_grpc_proxy_is_sent_once() -> TestResult {
     if common::skips_secured(NO_PASSWORDS) {
         return Ok(());
     }
     let world = World::start().await?;
     let dir = tempfile::tempdir()?;
     let proxy = GrpcProxy::start(&world.etcd.endpoints(), dir.path()).await?;
-    costs(&proxy.endpoint, 0, 1, async |session| lock(session, 500_000).await).await?;
-    costs(&proxy.endpoint, 0, 1, async |session| register(session, MB).await).await
+    costs(&proxy.endpoint, 0, 1, async |session| campaign(session, 3 * MB).await).await?;
+    costs(&proxy.endpoint, 0, 1, async |session| register(session, 3 * MB).await).await
 }
 
 /// The first request may still come. So the second one is followed by a deletion with the session key, and by one
-/// without it. etcd refuses that with its own words, or from 2 MiB on with those of gRPC.
+/// without it.
 #[tokio::test]
-async fn after_a_lost_request_a_key_that_is_too_long_is_not_deleted_for_ever() -> TestResult {
-    on_etcd(async |world: &World| {
-        let member = &world.etcd.endpoints()[0];
-        tokio::try_join!(
-            costs(member, 1, 4, async |session| lock(session, 1_600_000).await),
-            costs(member, 1, 4, async |session| lock(session, 2_200_000).await),
-            costs(member, 1, 4, async |session| register(session, 600_000).await),
-            costs(member, 1, 4, async |session| register(session, MB).await),
-        )?;
-        Ok(())
-    })
-    .await
+async fn after_a_lost_request_a_key_that_etcd_refuses_is_not_deleted_for_ever() -> TestResult {
+    let world = with_a_low_limit().await?;
+    let member = &world.etcd.endpoints()[0];
+    tokio::try_join!(
+        costs(member, 1, 4, async |session| session.mutex(long_name()).lock().await.unwrap_err()),
+        costs(member, 1, 4, async |session| session.register(long_name(), "").await.unwrap_err()),
+    )?;
+    Ok(())
 }
 
 /// Several proposals that etcd took are together more than a client accepts by default.

@@ -142,8 +142,8 @@ pub(crate) struct Options {
     /// Sets further options of a job.
     pub(crate) job: fn(Once) -> Once,
     pub(crate) namespace: &'static str,
-    /// How many bytes are added to the name.
-    pub(crate) padding: usize,
+    /// A shorter name is filled up to so many bytes.
+    pub(crate) name_length: usize,
     /// Of each runtime in [`on_workers`].
     pub(crate) workers: usize,
 }
@@ -159,7 +159,7 @@ pub(crate) const USUAL: Options = Options {
     priority: 0,
     job: |job| job,
     namespace: "",
-    padding: 0,
+    name_length: 0,
     workers: 2,
 };
 
@@ -193,7 +193,7 @@ impl Stage {
 
     pub(crate) async fn with(session: Session, etcd: Arc<Backend>, call: &'static Call, options: Options) -> Self {
         let is_virtual = matches!(*etcd, Backend::Fake(_));
-        let name = call.name.to_owned() + &"x".repeat(options.padding);
+        let name = format!("{:x<1$}", call.name, options.name_length);
         let caller = Caller {
             election: session.election(&name).grace(options.grace).min_term(SECOND).priority(options.priority),
             name,

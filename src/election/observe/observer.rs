@@ -23,11 +23,10 @@ use crate::client::data_below;
 use crate::client::kv::Epoch;
 use crate::client::watch::relay::{Refusal, Relayed, StreamFailure};
 use crate::client::watch::shared::{ReadPurpose, ReadTurn, SharedStreams, SharedWatch, StreamChoice};
-use crate::client::watch::size::watch_fits;
 use crate::client::watch::token::{TokenAge, pause_after_break};
 use crate::election::leader::Leader;
 use crate::error::{CallError, Error, Result, is_denial, lacks_user};
-use crate::name::{Key, Name, too_long};
+use crate::name::{Key, Name};
 use crate::printable::printable;
 use crate::transport::SILENCE_THRESHOLD;
 use etcd_client::{self, EventType, GetOptions, GetResponse, WatchOptions, WatchResponse};
@@ -131,9 +130,6 @@ impl Observer {
 
     async fn observe(&mut self) -> Error {
         let streams = self.streams.clone();
-        if !watch_fits(&streams.requests, self.name.prefix().as_bytes()).await {
-            return too_long(self.name.as_str());
-        }
         let mut delays = backoff::delays();
         let mut choice = StreamChoice::default();
         let mut refused_since = None;

@@ -9,8 +9,9 @@
 //!    rewind can bring the old one back.
 //! 5. A place whose key may come back gives no receipt. That key would have the same seal, but stand behind the next
 //!    holder. Whoever has seen the secret could repeat it, and let a waiter pass that holder.
-//! 6. A request that creates a key is larger than one that only deletes it. So if that deletion is too large for etcd,
-//!    no late request can create the key.
+//! 6. A request that creates a key is larger than one that only deletes it. So if that deletion is too large for an
+//!    etcd with a lowered limit, no late request can create the key. Without this rule, the deletion would be refused
+//!    for a TTL, and the session would give up all its locks.
 
 use std::mem::take;
 

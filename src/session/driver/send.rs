@@ -18,7 +18,6 @@ use crate::engine::batch::{Batch, BatchReply};
 use crate::engine::messages::{Failure, Op, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
-use crate::name::{is_long, too_long};
 use crate::session::core::Core;
 use crate::telemetry::hex;
 
@@ -169,10 +168,6 @@ fn note_failing_release(place: &PlaceView, answer: &str) {
 fn note_failure(place: &PlaceView, request: &Request, failure: Failure, error: Error) {
     let mut status = place.status();
     if status.ended.is_none() {
-        let prefix = request.name.prefix().as_bytes();
-        let value = place.lock_request.value.len();
-        let is_name_too_long = error.is_too_large() && is_long(prefix) && prefix.len() > value;
-        let error = if is_name_too_long { too_long(request.name.as_str()) } else { error.with_size(value) };
         status.setbacks_mut().error = Some(error);
     }
     let key_stays = matches!((&request.op, failure), (Op::Leave { voids: false, .. }, Failure::Never | Failure::Full));

@@ -22,6 +22,7 @@ use crate::args::Common;
 use crate::connect;
 use crate::denied::is_denied;
 use crate::failure::{Failure, UNREACHABLE};
+use crate::length::overlong_name;
 use crate::numbered::numbered;
 use crate::options::Scope;
 
@@ -30,6 +31,9 @@ const KEYS_PER_PAGE: i64 = 5_000;
 
 /// How many operations etcd allows in a transaction by default.
 const RANGES_PER_REQUEST: usize = 128;
+
+/// Every etcd reads a request of 512 KiB.
+const BYTES_PER_REQUEST: usize = 500_000;
 
 /// The largest reply that is accepted, as large as etcd sends any: proposals may have a megabyte each.
 const MAX_REPLY: usize = i32::MAX as usize;
@@ -109,16 +113,24 @@ impl Reader {
 
     /// The queue of one name, which may be empty.
     pub(crate) async fn queue(&self, name: String) -> Result<Queue, Failure> {
+        // An earlier release or another client can have written it, and a nested namespace counts into the name.
+        if overlong_name(&name).is_some() {
+            return self.queue_without_viewer(&name).await;
+        }
         let queue = self.viewer.queue(&name).await.map_err(|error| match Failure::of(&name, &error) {
             failure if failure.code == UNREACHABLE => Failure::of_cluster(&self.endpoints, error),
             failure => failure,
         })?;
         if queue.iter().any(|waiter| waiter.key().contains(char::REPLACEMENT_CHARACTER)) {
             // A viewer has keys only as text.
-            let (keys, _) = self.range(range_of(&format!("{}{name}/", self.namespace)), Values::Bring).await?;
-            return Ok(self.queues_of(&keys, Place::of).find(|queue| queue.name == name).unwrap_or_default());
+            return self.queue_without_viewer(&name).await;
         }
         Ok(Queue::new(name, queue.into_iter().map(Place::new).collect()))
+    }
+
+    async fn queue_without_viewer(&self, name: &str) -> Result<Queue, Failure> {
+        let (keys, _) = self.range(range_of(&format!("{}{name}/", self.namespace)), Values::Bring).await?;
+        Ok(self.queues_of(&keys, Place::of).find(|queue| queue.name == name).unwrap_or_default())
     }
 
     /// Returns the queues `NAME/N`. If `name` is a pool, they are its numbers. Also returns the revision of the read.
@@ -205,7 +217,8 @@ impl Reader {
     async fn ranges(&self, ranges: Vec<Range<Vec<u8>>>) -> Result<Vec<KeyValue>, Failure> {
         let get = |range: &Range<Vec<u8>>| TxnOp::get(&*range.start, Some(GetOptions::new().with_range(&*range.end)));
         let mut found = Vec::new();
-        for some in ranges.chunks(RANGES_PER_REQUEST) {
+        let longest = ranges.iter().map(|range| range.start.len() + range.end.len()).max().unwrap_or(1);
+        for some in ranges.chunks((BYTES_PER_REQUEST / longest).clamp(1, RANGES_PER_REQUEST)) {
             let txn = Txn::new().and_then(some.iter().map(get).collect::<Vec<_>>());
             let send =
                 async |client: Client| client.kv_client().max_decoding_message_size(MAX_REPLY).txn(txn.clone()).await;
