@@ -200,9 +200,7 @@ pub(super) async fn prepare_resignation(queue: &QueueHandle, term: &Leadership) 
 }
 
 async fn choose_best(queue: &QueueHandle, term: &Leadership) -> Result<()> {
-    // Earlier releases state no rank.
-    let (mut stated, ranks) = tokio::try_join!(read(queue, ANNOUNCEMENTS), read(queue, RANKS))?;
-    stated.extend(ranks);
+    let stated = ranks(queue).await?;
     if stated.is_empty() {
         return Ok(());
     }
@@ -243,9 +241,9 @@ async fn choose(
     outcome
 }
 
-/// Reads the priorities in `topic`.
-async fn read(queue: &QueueHandle, topic: &str) -> Result<HashMap<i64, u32>> {
-    let prefix = &*queue.name()?.beside(topic);
+/// Reads the ranks of the candidates, by lease.
+async fn ranks(queue: &QueueHandle) -> Result<HashMap<i64, u32>> {
+    let prefix = &*queue.name()?.beside(RANKS);
     let all = &GetOptions::new().with_prefix();
     let found = queue.session().core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await }).await?;
     Ok(priorities(prefix, found.kvs()))

@@ -216,12 +216,6 @@ async fn priorities_are_shown_from_the_start_and_for_the_leader() -> TestResult 
         equals("the priorities", json!([10, null, 7]), async || fields(world, "office", "priority").await).await;
         assert!(rows(world, &["show", "office"]).await[0].starts_with("* me election, priority 10 "));
         is_served(&address, "/api/queues/office", r#""priority":7"#).await;
-
-        // Earlier releases state it in another key.
-        let lease = sessions[1].lease_id();
-        let key = format!("~session/priority/office/{lease:x}-99");
-        world.client().put(key, r#"{"priority":3}"#, Some(PutOptions::new().with_lease(lease))).await?;
-        assert_eq!(fields(world, "office", "priority").await, json!([10, 3, 7]));
         replicas.shutdown().await;
         for session in sessions {
             session.close().await?;

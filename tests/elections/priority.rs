@@ -191,34 +191,13 @@ async fn pass_the_canary_over(world: &World) -> TestResult {
     Ok(())
 }
 
-/// Such a replica campaigns in the same way, and states its priority in one key.
-#[test]
-fn a_leader_resigns_for_a_preferred_replica_of_an_earlier_release() -> TestResult {
-    on_fake(resign_for_an_earlier_release)
-}
-
-async fn resign_for_an_earlier_release(world: &World) -> TestResult {
-    let mut fleet = Fleet::default();
-    let first = world.session().await?.election("e").priority(10);
-    let earlier = world.session().await?;
-    fleet.start("first", &first).await;
-    fleet.start("canary", &world.session().await?.election("e")).await;
-    fleet.start("earlier", &earlier.election("e")).await;
-    let key = format!("~session/priority/e/{:x}-99", earlier.lease_id());
-    world.client().put(key, r#"{"priority":10}"#, Some(PutOptions::new().with_lease(earlier.lease_id()))).await?;
-    assert!(first.step_down().await?);
-    equals("terms", vec!["first", "earlier"], async || fleet.terms()).await;
-    Ok(earlier.close().await?)
-}
-
 /// A leader has 2 s to choose its successor. On an overloaded machine, it rightly resigns without, and logs that.
 #[tokio::test]
 #[ignore = "measures time"]
 async fn a_leader_chooses_its_successor_in_time_on_a_real_etcd() -> TestResult {
     listen_beside_other_tests();
     let _logging = tracing::subscriber::set_default(tracing_subscriber::fmt().with_test_writer().finish());
-    on_etcd(pass_the_canary_over).await?;
-    on_etcd(resign_for_an_earlier_release).await
+    on_etcd(pass_the_canary_over).await
 }
 
 #[tokio::test(start_paused = true)]

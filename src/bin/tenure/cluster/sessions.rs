@@ -9,8 +9,8 @@ use tenure::etcd_client::KeyValue;
 
 use super::queues::{Place, SESSION, lease_of, states};
 
-/// Where priorities are stated. Earlier releases use only the second, and only after a candidate's probation.
-const PRIORITIES: [&str; 2] = ["rank", "priority"];
+/// Where a replica states its priority, from the start and also while it leads.
+const RANKS: &str = "rank/";
 
 /// Empty if this user may not read the keys.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +29,7 @@ impl Sessions {
     /// Returns the ranges that have the owners, and the priorities. The records of jobs lie between and after them.
     pub(crate) fn ranges(namespace: &str) -> [Range<Vec<u8>>; 2] {
         let key = |tail| format!("{}{tail}", Self::prefix(namespace)).into_bytes();
-        [key("0")..key("g"), key("priority/")..key("rank0")]
+        [key("0")..key("g"), key(RANKS)..key("rank0")]
     }
 
     /// Adds one of these keys. Other messages than priorities are ignored.
@@ -92,8 +92,8 @@ fn session_of(key: &str) -> Option<i64> {
 /// Returns the candidate whose priority this key states, and the key.
 fn priority_of(key: &str) -> Option<(String, String)> {
     let (namespace, message) = key.split_once(&Sessions::prefix(""))?;
-    let (prefix, rest) = message.split_once('/')?;
-    PRIORITIES.contains(&prefix).then(|| (candidate_of(&format!("{namespace}{rest}")), key.to_owned()))
+    let rest = message.strip_prefix(RANKS)?;
+    Some((candidate_of(&format!("{namespace}{rest}")), key.to_owned()))
 }
 
 /// Returns a key of a queue up to its lease. That part stays when the candidate moves to the back.
