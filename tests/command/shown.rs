@@ -182,19 +182,15 @@ async fn a_pool_is_one_row_and_its_first_waiter_does_not_hold() -> TestResult {
     .await
 }
 
-/// Earlier releases write the keys of plain mutexes.
 #[tokio::test]
-async fn keys_of_earlier_releases_are_part_of_a_pool_once_one_key_tells_of_it() -> TestResult {
+async fn a_mutex_with_the_name_of_a_number_is_no_part_of_the_pool() -> TestResult {
     on_etcd(async |world: &World| {
-        let (_server, address) = serve(world, &[]).await?;
         let session = world.builder().ttl(LONG).identity("me").open().await?;
-        let _old = [session.mutex("gpu/0").lock().await?, session.mutex("gpu/driver").lock().await?];
-        is_served(&address, "/metrics", r#"tenure_cluster_holders{name="gpu/0"} 1"#).await;
-        let _new = session.numbers("gpu", 2).take().await?;
-        let _old_waiter = session.mutex("gpu").lock().await?;
-        assert_eq!(rows(world, &["ls"]).await, ["gpu pool 2 1 2 of 2 taken, 1 waits: me", "gpu/driver mutex 1 0 me"]);
-        is_served(&address, "/metrics", r#"tenure_cluster_waiters{name="gpu"} 1"#).await;
-        is_served(&address, "/api/queues/gpu", r#""number":0"#).await;
+        let _mutex = session.mutex("gpu/0").lock().await?;
+        let _number = session.numbers("gpu", 2).take().await?;
+        let apart = vec!["gpu pool 1 0 1 of 2 taken: me".to_owned(), "gpu/0 mutex 1 0 me".to_owned()];
+        equals("the rows", apart, async || rows(world, &["ls"]).await).await;
+        assert_eq!(fields(world, "gpu", "number").await, json!([1]));
         Ok(session.close().await?)
     })
     .await

@@ -33,8 +33,6 @@ pub(crate) struct Place {
     pub(crate) member: Option<u64>,
     /// For a number of a pool, and for somebody who waits for one.
     pub(crate) pool: Option<PoolPart>,
-    /// The same, by its own value alone.
-    stated_pool: Option<PoolPart>,
     /// Its key, which need not be text.
     key: Arc<[u8]>,
     /// Its key ends with its own lease, as those of this crate and of Go's `concurrency` do.
@@ -71,7 +69,6 @@ impl Place {
             holds: false,
             member,
             pool,
-            stated_pool: pool,
             key,
             unread_at: None,
             waiter,
@@ -87,11 +84,6 @@ impl Place {
     /// Keys of one transaction have the same token.
     fn order(&self) -> (i64, &[u8]) {
         (self.waiter.token().into(), &self.key)
-    }
-
-    /// Returns what it says of its pool, if it is a key of a client of locks.
-    pub(super) fn stated_pool(&self) -> Option<PoolPart> {
-        self.stated_pool.filter(|_| self.stands)
     }
 
     /// Whether it has no lease, and a number as the last part of its key, as entries do: `0`, or a former lease.
@@ -326,13 +318,10 @@ impl Queue {
         unread_at.is_some_and(|unread_at| unread_at <= revision)
     }
 
-    /// Takes the entries that do not say what they are for as this part of a pool, or of none.
-    pub(crate) fn join(&mut self, part: Option<PoolPart>) {
-        for place in &mut self.places {
-            if matches!(place.waiter.kind(), Some(Kind::Mutex)) && place.member.is_none() {
-                place.pool = place.stated_pool.or(part);
-            }
-        }
+    /// Returns the name and the count of its pool, as its newest key of a pool states them.
+    pub(super) fn pool(&self) -> Option<(&str, u32)> {
+        let mut parts = self.places.iter().rev().filter(|place| place.stands).filter_map(|place| place.pool);
+        parts.find_map(|part| Some((part.pool(&self.name)?, part.count)))
     }
 
     /// Finds the holders. Returns how many of them are new, without the keys of unknown owners.

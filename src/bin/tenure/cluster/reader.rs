@@ -144,11 +144,9 @@ impl Reader {
     pub(crate) async fn pool(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
         let (numbers, _) = self.numbers(name).await?;
         let waiters = self.queue(name.to_owned()).await?;
-        let says_so = |queue: &Queue| {
-            queue.places().iter().any(|place| place.pool.and_then(|part| part.pool(&queue.name)) == Some(name))
-        };
-        let is_pool = says_so(&waiters) || numbers.iter().any(says_so);
-        Ok(is_pool.then(|| numbers.into_iter().map(|queue| queue.name).collect()))
+        let is_part = |queue: &Queue| queue.pool().is_some_and(|(pool, _)| pool == name);
+        let taken: Vec<_> = numbers.into_iter().filter(is_part).map(|queue| queue.name).collect();
+        Ok((is_part(&waiters) || !taken.is_empty()).then_some(taken))
     }
 
     fn queues_of(&self, keys: &[KeyValue], place: impl Fn(&KeyValue) -> Place) -> impl Iterator<Item = Queue> {

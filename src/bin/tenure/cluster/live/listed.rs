@@ -6,7 +6,7 @@ use std::mem;
 use std::time::Instant;
 
 use crate::cluster::jobs::{JOB, JobReport};
-use crate::cluster::pools::{POOL, Pools};
+use crate::cluster::pools::POOL;
 use crate::cluster::queues::{Place, Queue};
 use crate::cluster::sessions::Sessions;
 
@@ -45,11 +45,9 @@ impl Name {
     }
 
     /// Updates the holders after a change. Returns how many are new.
-    pub(super) fn settle(&mut self, pools: &Pools) -> usize {
+    pub(super) fn settle(&mut self) -> usize {
         if !self.is_idle() {
-            let pool = pools.of(&self.queue.name);
-            self.pool = pool.map(|(pool, part)| (pool.to_owned(), part.count));
-            self.queue.join(pool.map(|(_, part)| part));
+            self.pool = self.queue.pool().map(|(pool, count)| (pool.to_owned(), count));
             self.kind = self.queue.kind();
         }
         self.queue.settle()

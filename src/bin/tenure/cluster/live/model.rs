@@ -15,11 +15,9 @@ use tenure::etcd_client::{Event, EventType, KeyValue};
 
 use super::listed::{Listed, Name};
 use crate::cluster::jobs::{JobReport, Jobs};
-use crate::cluster::pools::Pools;
 use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
-use crate::numbered::numbered;
 use crate::options::Scope;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
@@ -41,7 +39,6 @@ pub(crate) struct Model {
     unread: BTreeSet<String>,
     /// The names whose holders have to be found again.
     touched: BTreeSet<String>,
-    pools: Pools,
     pub(crate) sessions: Sessions,
     pub(crate) jobs: Jobs,
     leases: HashMap<i64, Lease>,
@@ -67,7 +64,6 @@ impl Model {
             others: BTreeMap::new(),
             unread: BTreeSet::new(),
             touched: BTreeSet::new(),
-            pools: Pools::default(),
             sessions: Sessions::default(),
             jobs: Jobs::default(),
             leases: HashMap::new(),
@@ -85,7 +81,6 @@ impl Model {
         self.revision = snapshot.revision;
         self.others.clear();
         self.unread.clear();
-        self.pools = Pools::default();
         for name in self.names.values_mut() {
             name.take_queue();
         }
@@ -94,15 +89,12 @@ impl Model {
                 self.put_aside(queue);
                 continue;
             }
-            for place in queue.places() {
-                self.tell_pool(&queue.name, place, Pools::learn);
-            }
             let name = self.names.entry(queue.name.clone()).or_default();
             name.queue = queue;
         }
         self.touched.clear();
         for name in self.names.values_mut() {
-            name.settle(&self.pools);
+            name.settle();
         }
     }
 
@@ -139,18 +131,11 @@ impl Model {
         if !place.stands && !self.scope.all && self.queue(name).is_empty() {
             place.forget_value(self.revision);
         }
-        self.tell_pool(name, &place, Pools::learn);
-        let outdated = self.touch(name).put(place);
-        if let Some(outdated) = outdated {
-            self.tell_pool(name, &outdated, Pools::forget);
-        }
+        self.touch(name).put(place);
     }
 
     fn remove(&mut self, name: &str, kv: &KeyValue) {
-        let gone = self.touch(name).remove(kv.key(), kv.mod_revision());
-        if let Some(gone) = gone {
-            self.tell_pool(name, &gone, Pools::forget);
-        }
+        self.touch(name).remove(kv.key(), kv.mod_revision());
     }
 
     /// Returns a directory for a change. [`settle`](Self::settle) finds out whether it is a queue afterwards.
@@ -171,27 +156,12 @@ impl Model {
         }
     }
 
-    /// Lets the pools learn or forget what an entry of the queue `name` states. That may concern all names of its pool,
-    /// because the keys of earlier releases state nothing.
-    fn tell_pool(&mut self, name: &str, place: &Place, tell: fn(&mut Pools, &str, i64, u32)) {
-        let Some(part) = place.stated_pool() else { return };
-        let Some(pool) = part.pool(name) else { return };
-        let before = self.pools.count(pool);
-        tell(&mut self.pools, pool, place.waiter.token().into(), part.count);
-        if self.pools.count(pool) != before {
-            // `:` follows the digits.
-            let numbers = self.names.range(format!("{pool}/0")..format!("{pool}/:")).map(|(name, _)| name);
-            self.touched.extend(numbers.filter(|name| numbered(name).is_some_and(|(of, _)| of == pool)).cloned());
-            self.touched.insert(pool.to_owned());
-        }
-    }
-
     /// Finds the holders of the names that have changed.
     fn settle(&mut self) {
         for name in mem::take(&mut self.touched) {
             self.classify(&name);
             if let Some(known) = self.names.get_mut(&name) {
-                let new = known.settle(&self.pools);
+                let new = known.settle();
                 known.handoffs.extend(std::iter::repeat_n(self.now, new));
                 known.total += new as u64;
                 self.handoffs += new as u64;
@@ -269,7 +239,12 @@ impl Model {
 
     /// Returns the line of the pool `name`, if it is one.
     pub(crate) fn pool(&self, name: &str) -> Option<Listed<'_>> {
-        self.pools.count(name)?;
+        // `:` follows the digits.
+        let numbers = self.names.range(format!("{name}/0")..format!("{name}/:")).map(|(_, number)| number);
+        let mut pools = self.names.get(name).into_iter().chain(numbers).filter_map(|known| known.queue.pool());
+        if !pools.any(|(pool, _)| pool == name) {
+            return None;
+        }
         self.listed().into_iter().find(|listed| listed.name == name)
     }
 
