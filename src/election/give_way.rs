@@ -223,11 +223,6 @@ mod tests {
             self.client.put("~session/transfer/e/0-0", to_bytes(&request), None).await.unwrap();
         }
 
-        async fn ask_in_former_words(&mut self) {
-            let request = r#"{"to":"successor","asked":[1,2,3,4,5,6,7,8,9],"stage":"asked","repeats":true}"#;
-            self.client.put("~session/transfer/e/0-0", request, None).await.unwrap();
-        }
-
         /// Enters the queue, and waits. The time is virtual, so a second is long enough. Returns the answer for the key
         /// that it has now.
         async fn answer(&mut self) -> Option<Consent> {
@@ -251,14 +246,6 @@ mod tests {
         let mut candidate = Candidate::new().await;
         candidate.ask(50).await;
         assert!(candidate.answer().await.is_some());
-    }
-
-    /// Releases up to 0.1.3 write each request a second time, in other words.
-    #[tokio::test(start_paused = true)]
-    async fn the_copy_of_a_request_stays_unread() {
-        let mut candidate = Candidate::new().await;
-        candidate.ask_in_former_words().await;
-        assert!(candidate.answer().await.is_none());
     }
 
     #[tokio::test(start_paused = true)]

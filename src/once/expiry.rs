@@ -5,8 +5,7 @@
 //! 1. A record ends with its lease, or when `expires` has passed by the reader's clock.
 //! 2. But while etcd is in the term of the grant, and the lease has more than a few seconds left, the lease is right
 //!    and the clock is wrong.
-//! 3. Records of 0.1.2 name no term. The keys `asked-N` of 0.1.3 have no `expires`, and end with the lease of their
-//!    slot.
+//! 3. A stored record may lack `kept` or `expires`. If it has neither, it ends only with its lease.
 
 use std::time::Duration;
 

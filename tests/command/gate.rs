@@ -274,11 +274,11 @@ async fn the_command_inherits_no_descriptor_of_the_gate() -> TestResult {
 
 /// Without Linux, the launcher is whatever file has the name of `tenure` by then. So it can be of another release.
 #[tokio::test]
-async fn the_launcher_runs_the_right_program_with_the_arguments_of_0_1_18() -> TestResult {
+async fn the_arguments_of_the_launcher_keep_their_places() -> TestResult {
     let parent = std::process::id().to_string();
-    for (signal, mark) in [("9", "4611686018427387904"), ("0", "")] {
+    for mark in ["4611686018427387904", ""] {
         let mut launcher = tools::command(TENURE);
-        launcher.args(["__exec-as-child-of", &parent, signal, mark, "echo", "echo", "a"]).stdin(Stdio::null());
+        launcher.args(["__exec-as-child-of", &parent, "0", mark, "echo", "echo", "a"]).stdin(Stdio::null());
         assert_eq!(output(launcher).await?.stdout, b"echo a\n");
     }
     Ok(())

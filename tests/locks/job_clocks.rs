@@ -127,22 +127,6 @@ async fn a_slot_runs_again_when_a_test_moves_the_clock_or_the_date_past_keep() -
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn what_the_last_release_has_written_beside_a_record_goes_with_it() -> TestResult {
-    let job = Job::new().await?;
-    assert!(job.runs(0, "slot").await?);
-    let lease = job.record("slot").await?.and_then(|record| record["kept"]["lease"].as_i64()).ok_or("no record")?;
-    let mut client = job.etcd.client().await?;
-    let value = json!({ "identity": "older", "token": 0, "at": 20_003 * DAY.as_secs() }).to_string();
-    client.put("~session/try/job/slot/asked-1", value, Some(PutOptions::new().with_lease(lease))).await?;
-    job.restart().await;
-    for (ahead, left) in [(6, 1), (8, 0)] {
-        assert!(job.runs(ahead, &format!("sweeps {ahead}")).await?);
-        assert_eq!(client.get("~session/try/", Some(GetOptions::new().with_prefix())).await?.count(), left);
-    }
-    Ok(())
-}
-
 /// If the first success ended before the next run, each success would be the first, and no alert could see one.
 #[tokio::test(start_paused = true)]
 async fn a_success_stays_however_brief_the_keep_is() -> TestResult {

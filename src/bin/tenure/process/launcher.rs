@@ -4,7 +4,7 @@
 //!
 //! The arguments are `PARENT SIGNAL[:GATE] MARK PROGRAM..`, and keep their places in every release. On other systems
 //! than Linux, the launcher is a newer or an older program than its parent if the file was replaced. With one more
-//! argument, it would run the wrong program. Up to 0.1.18, a launcher takes `SIGNAL:GATE` for no signal.
+//! argument, it would run the wrong program.
 
 use std::env;
 use std::ffi::OsString;
