@@ -49,8 +49,8 @@ impl Job {
         until("etcd answers", answers).await;
     }
 
-    /// Writes a record as 0.1.2 does.
-    async fn put_older(&self, slot: &str) -> TestResult {
+    /// Writes a record without `kept`.
+    async fn put_without_term(&self, slot: &str) -> TestResult {
         let mut client = self.etcd.client().await?;
         let options = PutOptions::new().with_lease(client.lease_grant(7 * 24 * 3_600, None).await?.id());
         let expires = humantime::format_rfc3339(self.date(7)).to_string();
@@ -169,9 +169,9 @@ async fn a_slot_is_not_skipped_for_a_record_that_another_replica_has_just_delete
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_only_record_of_an_older_release_expires_although_etcd_restarts_daily() -> TestResult {
+async fn a_record_without_a_term_expires_although_etcd_restarts_daily() -> TestResult {
     let job = Job::new().await?;
-    job.put_older("slot").await?;
+    job.put_without_term("slot").await?;
     for day in 1..=7 {
         sleep(DAY + Duration::from_secs(1)).await;
         job.restart().await;
@@ -180,11 +180,11 @@ async fn the_only_record_of_an_older_release_expires_although_etcd_restarts_dail
     Ok(())
 }
 
-/// Replicas of 0.1.2 write `expires`, and read it.
+/// A record can be stored for years, and may have only `expires`.
 #[tokio::test(start_paused = true)]
 async fn records_keep_their_meaning_between_releases() -> TestResult {
     let job = Job::new().await?;
-    job.put_older("older").await?;
+    job.put_without_term("older").await?;
     assert!(job.runs(0, "newer").await?);
     assert!(job.record("newer").await?.is_some_and(|record| record["expires"] == record["kept"]["until"]));
     assert!(!job.runs(0, "older").await? && !job.runs(8, "newer").await?);

@@ -283,7 +283,7 @@ async fn a_missed_slot_that_has_failed_by_hand_is_named_only_as_missed() -> Test
 
 #[tokio::test(start_paused = true)]
 async fn a_longer_period_repeats_no_slot() -> TestResult {
-    // Without a status, as after older replicas; and after a break in which all records have expired.
+    // Without a status, as after lost writes; and after a break in which all records have expired.
     for (has_status, pause) in [(true, SECOND), (false, SECOND), (true, 5 * HOUR)] {
         let etcd = etcd_at("00:00");
         assert_eq!(run_for(&etcd, 1, HOUR, 4 * HOUR + MINUTE, async |_| {}).await?.0.len(), 5);
@@ -360,9 +360,9 @@ async fn a_slot_that_is_forgotten_has_all_its_tries_again() -> TestResult {
         let due = SystemTime::now() - HOUR;
         let id = humantime::format_rfc3339(due).to_string();
         for token in 1..=5 {
-            older_record(world.client(), &format!("try/report/{id}/{token}"), token).await?;
+            bare_record(world.client(), &format!("try/report/{id}/{token}"), token).await?;
         }
-        older_record(world.client(), &format!("once/report/{id}"), 5).await?;
+        bare_record(world.client(), &format!("once/report/{id}"), 5).await?;
         assert!(soon("it is done", job.claim_at([due])?.next()).await?.is_none());
         equals("done", Some(id.clone()), async || Some(status(world.client()).await.ok()?.done()?.to_owned())).await;
 
@@ -374,73 +374,73 @@ async fn a_slot_that_is_forgotten_has_all_its_tries_again() -> TestResult {
     .await
 }
 
-/// Writes a record as replicas do that know no status.
-async fn older_record(mut client: Client, key: &str, token: i64) -> TestResult {
+/// Writes a record that has no time of expiry, and leaves the status as it is.
+async fn bare_record(mut client: Client, key: &str, token: i64) -> TestResult {
     let lease = client.lease_grant(7_200, None).await?.id();
-    let value = format!(r#"{{"at":1,"identity":"older","token":{token}}}"#);
+    let value = format!(r#"{{"at":1,"identity":"silent","token":{token}}}"#);
     client.put(format!("~session/{key}"), value, Some(PutOptions::new().with_lease(lease))).await?;
     Ok(())
 }
 
-/// Runs a slot as such a replica does. Returns whether it had not run.
-async fn older_run(session: &Session, due: SystemTime, length: Duration) -> TestResult<bool> {
+/// Runs a slot as a replica does whose changes of the status are all lost. Returns whether it had not run.
+async fn silent_run(session: &Session, due: SystemTime, length: Duration) -> TestResult<bool> {
     let id = humantime::format_rfc3339(due);
     let guard = session.mutex("report").lock().await?;
     let token = i64::from(guard.token());
     let client = session.client();
     let is_open = client.clone().get(format!("~session/once/report/{id}"), None).await?.kvs().is_empty();
     if is_open {
-        older_record(client.clone(), &format!("try/report/{id}/{token}"), token).await?;
+        bare_record(client.clone(), &format!("try/report/{id}/{token}"), token).await?;
         sleep(length).await;
-        older_record(client.clone(), &format!("once/report/{id}"), token).await?;
+        bare_record(client.clone(), &format!("once/report/{id}"), token).await?;
     }
     Ok(is_open)
 }
 
 #[tokio::test]
-async fn older_and_newer_replicas_share_a_job_and_run_no_slot_twice() -> TestResult {
+async fn no_slot_runs_twice_although_one_replica_writes_no_status() -> TestResult {
     on_etcd(async |world: &World| {
-        let older = world.session().await?;
-        let newer = world.session().await?.once("report");
+        let silent = world.session().await?;
+        let normal = world.session().await?.once("report");
         for hours in 0..12 {
             let due = SystemTime::now() - (12 - hours) * HOUR;
-            let newer_run = async || -> TestResult<bool> {
-                let Some((_, slot)) = newer.claim_at([due])?.next().await? else { return Ok(false) };
+            let normal_run = async || -> TestResult<bool> {
+                let Some((_, slot)) = normal.claim_at([due])?.next().await? else { return Ok(false) };
                 slot.done().await?;
                 Ok(true)
             };
-            let older_run = async || older_run(&older, due, Duration::ZERO).await;
+            let silent_run = async || silent_run(&silent, due, Duration::ZERO).await;
             let runs: [bool; 2] = match hours % 3 {
-                0 => [older_run().await?, newer_run().await?],
-                1 => [newer_run().await?, older_run().await?],
-                _ => tokio::try_join!(older_run(), newer_run())?.into(),
+                0 => [silent_run().await?, normal_run().await?],
+                1 => [normal_run().await?, silent_run().await?],
+                _ => tokio::try_join!(silent_run(), normal_run())?.into(),
             };
             assert_ne!(runs[0], runs[1], "slot {hours}");
         }
         let records = world.client().get("~session/once/", Some(GetOptions::new().with_prefix())).await?;
-        assert_eq!(records.count(), 12, "those of older replicas stay, however old they say they are");
+        assert_eq!(records.count(), 12, "those without a time of expiry stay, however old they say they are");
         revoke_all(world).await
     })
     .await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slot_that_an_older_replica_runs_is_neither_missed_nor_overdue() -> TestResult {
+async fn a_slot_that_runs_without_a_status_is_neither_missed_nor_overdue() -> TestResult {
     let etcd = etcd_at("03:00");
-    let older = etcd.session(DAY).await?;
-    let newer = async {
+    let silent = etcd.session(DAY).await?;
+    let normal = async {
         sleep(MINUTE).await;
         run_for(&etcd, 2, HOUR, 100 * MINUTE, async |_| {}).await
     };
-    let (_, ran) = tokio::try_join!(older_run(&older, time("03:00"), 90 * MINUTE), newer)?;
+    let (_, ran) = tokio::try_join!(silent_run(&silent, time("03:00"), 90 * MINUTE), normal)?;
     assert_eq!(ran, (vec![time("04:00")], vec![]));
 
     sleep(20 * MINUTE).await;
-    assert!(older_run(&older, time("05:00"), SECOND).await?);
+    assert!(silent_run(&silent, time("05:00"), SECOND).await?);
     assert_eq!(run_for(&etcd, 1, HOUR, MINUTE, async |_| {}).await?, (vec![], vec![]));
     let status = status(etcd.client().await?).await?;
     assert_eq!((status.done(), status.next()), (Some("2021-11-27T05:00:00Z"), Some(time("06:00"))));
-    assert_eq!(status.last_try().map(|last| last.identity()), Some("older"));
+    assert_eq!(status.last_try().map(|last| last.identity()), Some("silent"));
     Ok(())
 }
 

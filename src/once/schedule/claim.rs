@@ -20,7 +20,7 @@ use crate::token::FencingToken;
 /// The seconds before each try of a slot.
 pub(super) const PAUSES: [u64; 5] = [0, 1, 4, 16, 64];
 
-/// Returns whether the slot of `window` has run, and tells the status: an older replica may have run it.
+/// Returns whether the slot of `window` has run, and tells the status, which may have missed that run.
 ///
 /// It has also run if a later slot within the window has. The job then had a shorter period, and shorter records.
 pub(super) async fn has_run(job: &Once, window: Window) -> Result<bool> {
@@ -75,7 +75,7 @@ pub(super) async fn leave(job: &Once, window: Window) -> Result<()> {
     if matches!(has_run(job, window).await, Ok(true)) {
         return Ok(());
     }
-    // Older replicas record their tries, too.
+    // A try has a record even if its change of the status was lost.
     match records.tries(&window.slot()).await {
         Ok(tries) if !tries.is_empty() => records.publish(move |status, now| status.pass(window, now)).await,
         _ => reach(&records, window).await,
