@@ -11,14 +11,3 @@ macro_rules! pages {
 
 pages!(choosing, locks, elections, leases, fencing, mistakes);
 pages!(jobs, partitions, errors, outages, testing, migrating, changing, direct, connecting, observability, keys);
-
-// These paths were released, so links to them must lead on.
-
-/// Moved to [Choosing a call](crate::guide::choosing), [Locks](crate::guide::locks) and [Errors](crate::guide::errors).
-pub mod questions {}
-
-/// Moved to [Migrating](crate::guide::migrating).
-pub mod rolling_in {}
-
-/// Moved to [Leases and TTL](crate::guide::leases#choosing-a-ttl).
-pub mod ttl {}
