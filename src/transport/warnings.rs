@@ -1,6 +1,9 @@
 //! Warns that etcd cannot be reached, or may be no cluster: where, why, and what follows.
+//!
+//! The command prints the events of this module.
 
 use std::collections::BTreeSet;
+use std::fmt::Arguments;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -14,9 +17,6 @@ use crate::sync::lock;
 
 /// A patience from this length on stands for "no limit", so the warning does not name it.
 const ENDLESS_PATIENCE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// The command prints the events with this target, and users filter by it. Every event of this file needs it.
-pub(super) const TARGET: &str = "tenure::reach::warnings";
 
 /// How long a session may take to open before it says why.
 const SLOW_OPENING_THRESHOLD: Duration = Duration::from_secs(1);
@@ -65,9 +65,9 @@ impl Opening {
                 }
                 let reason = last.borrow().text.clone();
                 if patience < ENDLESS_PATIENCE {
-                    tracing::warn!(target: TARGET, "{reason}; trying for up to {patience:?}");
+                    tracing::warn!("{reason}; trying for up to {patience:?}");
                 } else {
-                    tracing::warn!(target: TARGET, "{reason}; trying until etcd answers");
+                    tracing::warn!("{reason}; trying until etcd answers");
                 }
             });
         }
@@ -114,7 +114,6 @@ impl RenewalFailure {
             RenewalReasons { .. } => at(endpoints, "no answer, or this process was paused"),
         };
         tracing::warn!(
-            target: TARGET,
             "renewals are failing: {reason}; unless one succeeds, all locks and leaderships are lost in {left:.1?}"
         );
     }
@@ -125,25 +124,26 @@ pub(super) fn no_way(member: &str, Complaint { kinds, refusal }: &Complaint) {
     let kinds: Vec<_> = kinds.iter().map(|kind| kind.plural()).collect();
     let kinds = kinds.join(" and ");
     let reason = refusal.as_deref().unwrap_or("no answer");
-    tracing::warn!(
-        target: TARGET,
-        "cut off from etcd: {kinds} fail at {member} ({reason}), and no other member serves them"
-    );
+    tracing::warn!("cut off from etcd: {kinds} fail at {member} ({reason}), and no other member serves them");
 }
 
 /// Ends the warning of [`no_way`].
 pub(super) fn way_is_back() {
-    tracing::info!(target: TARGET, "etcd answers again");
+    tracing::info!("etcd answers again");
 }
 
 /// Warns that the endpoints may lead to etcds that never formed a cluster.
 pub(super) fn lone_member(member: &str) {
     tracing::warn!(
-        target: TARGET,
         member,
         "etcd has only one member, but there are several endpoints. If they lead to separate clusters, a lock can have a \
          holder in each"
     );
+}
+
+/// Warns of an endpoint that cannot work, beside others that can.
+pub(super) fn flawed_endpoint(named: &str, flaw: Arguments<'_>) {
+    tracing::warn!("the endpoint {named:?} cannot work: {flaw}");
 }
 
 fn at(endpoints: &str, reason: &str) -> String {
@@ -152,7 +152,6 @@ fn at(endpoints: &str, reason: &str) -> String {
 
 pub(super) fn unreadable_option(name: &str) {
     tracing::warn!(
-        target: TARGET,
         "cannot read the connect option `{name}` from this version of etcd-client: slow logins and requests may time out"
     );
 }

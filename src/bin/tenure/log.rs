@@ -17,7 +17,7 @@ use crate::output::Output;
 pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> T {
     let (sender, mut warnings) = unbounded_channel();
     let wanted = Targets::new()
-        .with_target("tenure::reach::warnings", Level::INFO)
+        .with_target("tenure::transport::warnings", Level::INFO)
         .with_target("tenure::client::kv", Level::WARN)
         .with_target("tenure::client::data_below", Level::WARN)
         .with_target("tenure::session::lease::dir", Level::WARN)

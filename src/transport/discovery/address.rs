@@ -37,10 +37,10 @@ pub(crate) fn check(endpoints: &[String]) -> Result<(), String> {
         if is_fatal {
             return Err(format!("{named:?}: {flaw}{advice}"));
         }
-        tracing::warn!(target: crate::transport::warnings::TARGET, "the endpoint {named:?} cannot work: {flaw}{advice}");
+        crate::transport::warnings::flawed_endpoint(&named, format_args!("{flaw}{advice}"));
     }
     if has_user {
-        tracing::warn!(target: "tenure::reach::settings", endpoints = masked(endpoints), "{IGNORED_USER}");
+        tracing::warn!(endpoints = masked(endpoints), "{IGNORED_USER}");
     }
     Ok(())
 }

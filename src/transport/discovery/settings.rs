@@ -89,7 +89,6 @@ impl Settings {
             Outcome::Earlier(valid, error) => {
                 self.failures.once(&error, || {
                     tracing::warn!(
-                        target: "tenure::reach::settings",
                         error = %invalid("endpoints", &masked(&self.endpoints), &error),
                         "the connect options cannot be read or are not valid: the last valid ones are used"
                     );

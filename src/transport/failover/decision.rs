@@ -142,5 +142,5 @@ fn replace(old: &Link, names: &Names) {
     if was_reported {
         warnings::way_is_back();
     }
-    tracing::debug!(target: "tenure::reach::failover", member = names.of_link(old), "another member of etcd takes over");
+    tracing::debug!(member = names.of_link(old), "another member of etcd takes over");
 }

@@ -50,7 +50,7 @@ impl HangingToken {
             let Some(token) = link.token().filter(|token| !token.is_empty()) else { continue };
             let begun = Instant::now();
             if hangs(link.clone(), &token).await {
-                tracing::debug!(target: "tenure::reach::failover", "etcd ignores the token, as after a restore");
+                tracing::debug!("etcd ignores the token, as after a restore");
                 *lock(&self.0) = Some(token);
             }
             let longer_pause = RECOVERY_TIMEOUT.min(4 * begun.elapsed());
