@@ -13,7 +13,7 @@
 pub(crate) mod spare;
 
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::{self, ThreadId};
+use std::thread;
 use std::time::Duration;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -35,21 +35,20 @@ static NUDGERS: Mutex<Vec<Weak<Nudger>>> = Mutex::new(Vec::new());
 /// them.
 pub(crate) struct Nudger {
     runtime: Handle,
-    /// The sessions that one worker has opened share their nudger. Runtimes have an id only since tokio 1.49.
-    worker: ThreadId,
     last_nudge: Mutex<JoinHandle<()>>,
 }
 
 impl Nudger {
-    /// Call it in a task of `runtime`. Returns `None` if that has no second worker, or if the system allows no further
-    /// thread.
+    /// Returns the nudger that the sessions of `runtime` share. Returns `None` if that has no second worker, or if the
+    /// system allows no further thread.
     pub(crate) fn of(runtime: &Handle) -> Option<Arc<Self>> {
         if runtime.metrics().num_workers() == 1 {
             return None;
         }
-        let worker = thread::current().id();
         let mut nudgers = lock(&NUDGERS);
-        if let Some(shared) = nudgers.iter().filter_map(Weak::upgrade).find(|nudger| nudger.worker == worker) {
+        if let Some(shared) =
+            nudgers.iter().filter_map(Weak::upgrade).find(|nudger| nudger.runtime.id() == runtime.id())
+        {
             return Some(shared);
         }
         if nudgers.is_empty() {
@@ -60,7 +59,7 @@ impl Nudger {
                 return None;
             }
         }
-        let nudger = Arc::new(Self { runtime: runtime.clone(), worker, last_nudge: runtime.spawn(async {}).into() });
+        let nudger = Arc::new(Self { runtime: runtime.clone(), last_nudge: runtime.spawn(async {}).into() });
         nudgers.push(Arc::downgrade(&nudger));
         Some(nudger)
     }

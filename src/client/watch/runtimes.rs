@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Id};
 
 use super::shared::SharedStreams;
 use crate::client::requests::Requests;
@@ -14,8 +14,7 @@ use crate::sync::lock;
 pub(crate) struct StreamsByRuntime {
     pub(crate) requests: Requests,
     ttl: Duration,
-    /// By the id of the runtime, as text: not every tokio has its type.
-    streams: Mutex<HashMap<String, Arc<SharedStreams>>>,
+    streams: Mutex<HashMap<Id, Arc<SharedStreams>>>,
 }
 
 impl StreamsByRuntime {
@@ -25,19 +24,9 @@ impl StreamsByRuntime {
 
     /// Returns the streams of the present runtime, and forgets those of other runtimes that have no observer.
     pub(crate) fn current(&self) -> Arc<SharedStreams> {
-        let runtime = Handle::current().id().to_string();
+        let runtime = Handle::current().id();
         let mut all = lock(&self.streams);
         all.retain(|other, streams| *other == runtime || Arc::strong_count(streams) > 1);
         all.entry(runtime).or_insert_with(|| SharedStreams::new(self.requests.clone(), self.ttl)).clone()
     }
 }
-
-/// Stands in for `Handle::id` before tokio 1.49. There, all runtimes count as one.
-#[allow(dead_code, reason = "Rust prefers tokio's own method, if there is one")]
-trait MissingRuntimeId {
-    fn id(&self) -> u64 {
-        0
-    }
-}
-
-impl MissingRuntimeId for Handle {}

@@ -144,16 +144,6 @@ impl Link {
     }
 }
 
-/// Stands in for a method that tonic has since 0.14.9. Rust prefers tonic's own if it exists.
-#[allow(dead_code, reason = "only an older tonic needs it")]
-trait OlderTonic: Sized {
-    fn http2_max_local_error_reset_streams(self, _: Option<usize>) -> Self {
-        self
-    }
-}
-
-impl OlderTonic for Endpoint {}
-
 /// Returns the status for a member that has not answered.
 pub(crate) fn unreachable(error: impl Into<BoxError>) -> Status {
     let mut status = Status::unavailable("connect error");
