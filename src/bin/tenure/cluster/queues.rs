@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
+use std::ptr;
 use std::sync::Arc;
-use std::{mem, ptr};
 
 use serde::Deserialize;
 use tenure::etcd_client::KeyValue;
@@ -255,33 +255,34 @@ impl Queue {
         !self.places.is_empty() && (self.standing > 0 || self.is_declared || is_by_hand())
     }
 
-    /// Adds a key that was written. If it was there before, returns the entry that is out of date.
-    pub(crate) fn put(&mut self, mut place: Place) -> Option<Place> {
+    /// Adds a key that was written. It replaces an entry that is out of date.
+    pub(crate) fn put(&mut self, mut place: Place) {
         let token = place.waiter.token();
         let known = self.position(&place.key);
-        let outdated = match known.map(|at| (at, self.places[at].waiter.token().cmp(&token))) {
-            None => None,
+        match known.map(|at| (at, self.places[at].waiter.token().cmp(&token))) {
+            None => {}
             // The list was read after this write, and has a newer key.
-            Some((_, Ordering::Greater)) => return Some(place),
-            Some((at, Ordering::Less)) => Some(self.take(at)),
+            Some((_, Ordering::Greater)) => return,
+            Some((at, Ordering::Less)) => self.remove_at(at),
             Some((at, Ordering::Equal)) => {
                 place.holds = self.places[at].holds;
                 self.standing += usize::from(place.stands);
                 self.standing -= usize::from(self.places[at].stands);
-                return Some(mem::replace(&mut self.places[at], place));
+                *self.places[at] = place;
+                return;
             }
-        };
+        }
         self.standing += usize::from(place.stands);
         self.tokens.insert(place.key.clone(), token.into());
         let at = self.places.partition_point(|known| known.order() < place.order());
         self.places.insert(at, Box::new(place));
-        outdated
     }
 
     /// Removes a key that was deleted at this revision.
-    pub(crate) fn remove(&mut self, key: &[u8], revision: i64) -> Option<Place> {
-        let at = self.position(key).filter(|at| i64::from(self.places[*at].waiter.token()) < revision)?;
-        Some(self.take(at))
+    pub(crate) fn remove(&mut self, key: &[u8], revision: i64) {
+        if let Some(at) = self.position(key).filter(|at| i64::from(self.places[*at].waiter.token()) < revision) {
+            self.remove_at(at);
+        }
     }
 
     fn position(&mut self, key: &[u8]) -> Option<usize> {
@@ -295,11 +296,10 @@ impl Queue {
         self.places.binary_search_by(|known| known.order().cmp(&order)).ok()
     }
 
-    fn take(&mut self, at: usize) -> Place {
+    fn remove_at(&mut self, at: usize) {
         let place = self.places.remove(at);
         self.tokens.remove(&place.key);
         self.standing -= usize::from(place.stands);
-        *place
     }
 
     pub(crate) fn forget_values(&mut self, revision: i64) {
