@@ -29,6 +29,7 @@ pub(crate) mod history;
 pub(crate) mod kv;
 mod linger;
 mod outage;
+pub(crate) mod overtime;
 pub(crate) mod patience;
 pub(crate) mod requests;
 pub(crate) mod watch;

@@ -168,7 +168,7 @@ pub(crate) async fn log_in(
     loop {
         // However short the limit is, the first login gets its second.
         let is_first = clients.is_empty() && earlier.is_none();
-        let wait = if is_first { SLOW_LOGIN_THRESHOLD } else { SLOW_LOGIN_THRESHOLD.min(step.left_with_overtime()) };
+        let wait = if is_first { SLOW_LOGIN_THRESHOLD } else { step.for_try(SLOW_LOGIN_THRESHOLD) };
         clients.push(transport.client(options.clone()));
         let Ok(Some(connected)) = timeout(wait, clients.next()).await else {
             if !step.left().is_zero() {

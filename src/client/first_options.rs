@@ -40,7 +40,7 @@ pub(super) async fn read(
         opening.failed(&error);
         sleep(pause).await;
         // A read that begins before the limit has a time limit of its own.
-        let limit = if step.left().is_zero() { step.left_with_overtime() } else { Duration::MAX };
+        let limit = if step.left().is_zero() { step.for_try(Duration::MAX) } else { Duration::MAX };
         read = timeout(limit, transport.options()).await.map_err(|_| error)?;
     }
 }

@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::overtime::OVERTIME;
 use crate::transport::{CALL_TIMEOUT, RETRY_INTERVAL};
-
-/// The last try of a step begins at the limit, and has this much time.
-pub(crate) const OVERTIME: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Patience {
@@ -45,8 +43,9 @@ impl StepLimit {
         self.length.saturating_sub(self.begun.elapsed())
     }
 
-    pub(crate) fn left_with_overtime(self) -> Duration {
-        self.length.saturating_add(OVERTIME).saturating_sub(self.begun.elapsed())
+    /// Returns the time for a try that begins now. It is `wanted`, unless the overtime ends before that.
+    pub(crate) fn for_try(self, wanted: Duration) -> Duration {
+        wanted.min(self.length.saturating_add(OVERTIME).saturating_sub(self.begun.elapsed()))
     }
 
     /// Returns the pause before the next try, or `None` after the limit. It is `delay`, or lasts until the limit.

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Renewer;
 use crate::backoff;
 use crate::client::connect::no_answer;
-use crate::client::patience::{OVERTIME, Patience, StepLimit};
+use crate::client::overtime::OVERTIME;
+use crate::client::patience::{Patience, StepLimit};
 use crate::error::{Error, Loss, Result, Verdict, verdict};
 use crate::session::lease::Lease;
 use crate::transport::warnings::Opening;
@@ -58,8 +59,7 @@ impl Renewer {
             let connect = patience.unwrap_or(CONNECT_TIMEOUT);
             let answer = patience.unwrap_or(CALL_TIMEOUT);
             let step = StepLimit { begun: started, length: answer };
-            let least = step.left_with_overtime().clamp(LATE_TRY_TIMEOUT, OVERTIME);
-            let remaining = step.left().max(least);
+            let remaining = step.for_try(step.left().max(OVERTIME)).max(LATE_TRY_TIMEOUT);
             let tried = self.try_first_grant(remaining.min(self.core.call_limit)).await;
             drop(permit);
             let error = match tried {

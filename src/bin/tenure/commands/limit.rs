@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::overtime;
+
 /// The time that etcd has to answer, even if the user has set a shorter limit.
 pub(super) const LEAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long after the limit etcd may still answer. A session's last try to open ends within this time.
-const OVERTIME: Duration = Duration::from_millis(450);
+/// How long after the limit etcd may still answer. A session's last try to open ends first, and names the reason.
+const OVERTIME: Duration = overtime::OVERTIME.saturating_add(Duration::from_millis(50));
 
 #[derive(Clone, Copy)]
 pub(super) struct TimeLimit {
