@@ -5,6 +5,7 @@
 //! | [`endpoints`] | How may a caller name etcd's addresses? |
 //! | [`connect`] | How is a client connected and logged in? |
 //! | [`patience`] | How long may all steps of opening a session take together? |
+//! | [`overtime`] | How long may the last try take after that limit? |
 //! | [`first_options`] | What if the connect options of a new client cannot be read? |
 //! | [`transport`](crate::transport), a layer below | Which member gets a request? What happens if it fails or moves? |
 //! | [`requests`] | How long may a call take, and when is it retried? |
