@@ -8,7 +8,6 @@ use crate::common::etcdctl::Etcdctl;
 use crate::common::log::{Log, listen_beside_other_tests};
 use crate::common::{TestResult, World, equals, on_both, on_etcd, on_fake, until};
 use futures_util::FutureExt as _;
-use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
 use tenure::{Election, Leadership};
 use tokio::task::JoinSet;

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::common::{TestResult, until};
 use serde_json::{Value, json};
-use tenure::etcd_client::{GetOptions, PutOptions};
+use tenure::etcd_client::PutOptions;
 use tenure::testing::FakeEtcd;
 use tenure::{Once, Viewer};
 use tokio::time::{Instant, sleep};
