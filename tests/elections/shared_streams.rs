@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use tenure::etcd_client::Client;
 use tenure::testing::{Etcd, FakeEtcd};
-use tenure::{Error, Observation, Observations, Role, Session, SessionBuilder, Viewer};
+use tenure::{Observation, Observations, Role, Session, SessionBuilder, Viewer};
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
 use tracing::{Level, subscriber::DefaultGuard};
