@@ -53,3 +53,18 @@ async fn names_at_the_limit_work_and_longer_ones_are_listed() -> TestResult {
     is_served(&address, "/metrics", &longer).await;
     Ok(())
 }
+
+/// Each slash can end a namespace, which has its own keys of sessions. A read for each would stall etcd.
+#[tokio::test]
+async fn a_name_with_thousands_of_slashes_takes_few_reads() -> TestResult {
+    let world = World::start().await?;
+    let name = "a/".repeat(LIMIT / 2 - 1) + "a";
+    for args in [&["once", "--keep=1h", &name, "slot", "--", "true"][..], &["show", &name], &["ls", &name]] {
+        let before = world.requests().await.reads;
+        let (code, said) = code(&world, args).await?;
+        assert_eq!(code, Some(0), "{}: {said:.300}", args[0]);
+        let reads = world.requests().await.reads - before;
+        assert!(reads < 500, "{}: {reads} reads", args[0]);
+    }
+    Ok(())
+}

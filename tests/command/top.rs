@@ -164,6 +164,21 @@ async fn names_appear_and_hand_offs_are_seen_as_they_happen() -> TestResult {
     .await
 }
 
+/// An earlier release or another client can have written it.
+#[tokio::test]
+async fn a_name_past_the_limit_is_listed() -> TestResult {
+    on_etcd(async |world: &World| {
+        let holder = session(world, "api-7").await?;
+        let key = format!("{}/{:x}", "y".repeat(100_000), holder.lease_id());
+        world.client().put(key, "", Some(PutOptions::new().with_lease(holder.lease_id()))).await?;
+        let mut top = Terminal::start(world, "y", &[])?;
+        top.shows("it is held", |top| top.text().contains("1 held") && !top.row("yyy").is_empty()).await?;
+        top.types("q").await?;
+        top.ends_with(0).await
+    })
+    .await
+}
+
 #[tokio::test]
 async fn keys_sort_filter_and_open() -> TestResult {
     on_etcd(async |world: &World| {

@@ -7,6 +7,9 @@ use std::{fmt, iter};
 
 use super::shell::quoted;
 
+/// How many slashes of a path can end a namespace. Each costs reads, and a name can have thousands.
+const MAX_LEVELS: usize = 32;
+
 /// One way to divide a path into a namespace and a name.
 #[derive(Clone, Copy)]
 pub(crate) struct Spelling<'a> {
@@ -15,10 +18,10 @@ pub(crate) struct Spelling<'a> {
 }
 
 impl<'a> Spelling<'a> {
-    /// Returns all spellings of `path`. The first has no namespace.
+    /// Returns all spellings of `path`, up to [`MAX_LEVELS`]. The first has no namespace.
     pub(crate) fn all(path: &'a str) -> impl Iterator<Item = Self> {
         let cuts = path.match_indices('/').map(|(slash, _)| slash + 1).filter(|cut| *cut < path.len());
-        iter::once(0).chain(cuts).map(|cut| Self { namespace: &path[..cut], name: &path[cut..] })
+        iter::once(0).chain(cuts.take(MAX_LEVELS)).map(|cut| Self { namespace: &path[..cut], name: &path[cut..] })
     }
 }
 
