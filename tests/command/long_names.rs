@@ -17,6 +17,7 @@ async fn a_text_past_the_limit_is_refused_before_connecting() -> TestResult {
     for (what, args) in [
         ("name", &["lock", &long][..]),
         ("name", &["show", &long]),
+        ("name", &["lock", "--number=3", &format!("{long}7")]),
         ("slot", &["once", "--again", "job", &long, "--", "true"]),
         ("identity", &["elect", "--identity", &long, "office", "value"]),
         ("namespace", &["--namespace", &long, "ls"]),
