@@ -57,7 +57,7 @@ impl Request {
                 let own = self.name.own(lane.prefix(), self.config.lease);
                 Call::Get(own.to_vec(), GetOptions::new().with_prefix().with_keys_only())
             }
-            // 6 % faster than a transaction.
+            // Faster than a transaction.
             Op::Leave { keys, voids: false } if keys.len() == 1 => Call::Delete(keys[0].to_vec()),
             Op::Leave { keys, voids } => {
                 let deletes = keys.iter().map(|key| TxnOp::delete(key.to_vec(), None));

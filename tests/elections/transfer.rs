@@ -132,12 +132,12 @@ async fn the_named_candidate_leads_next_and_nobody_in_between() -> TestResult {
     .await
 }
 
-/// Replicas of both releases share the election during an update.
+/// Replicas of two releases share an election during an update, so the request and the consent keep their format.
 #[tokio::test]
-async fn a_candidate_of_an_earlier_release_lets_the_successor_pass() -> TestResult {
+async fn a_consent_in_the_stored_format_lets_the_successor_pass() -> TestResult {
     on_etcd(async |world| {
         let (election, term) = lead(world, PATIENT).await?;
-        // Nobody awaits the ticket, so this release answers nothing. The test answers as the earlier one did.
+        // Nobody awaits the ticket, so its session answers nothing. The test writes the answer.
         let former = named(world, "b", PATIENT).await?.election("e").enqueue("b").await?;
         let [c] = stand(world, "e", ["c"]).await?;
         let token = i64::from(tokens(&election).await?[1]);

@@ -176,16 +176,16 @@ async fn free_names_are_all_locked_in_two_round_trips() -> TestResult {
     Ok(())
 }
 
-/// Older replicas lock one name after the other. If the call kept a later name, each could wait for the other.
+/// Another caller can lock one name after the other. If the call kept a later name, each could wait for the other.
 #[tokio::test]
 async fn a_call_that_waits_for_one_name_holds_only_those_before_it() -> TestResult {
     on_etcd(async |world: &World| {
-        let (older, newer) = (world.session().await?, world.session().await?);
-        let taken = older.mutex("ours/002").lock().await?;
-        let waiting = tokio::spawn(async move { newer.lock_all(names(6)).await });
+        let (one_by_one, at_once) = (world.session().await?, world.session().await?);
+        let taken = one_by_one.mutex("ours/002").lock().await?;
+        let waiting = tokio::spawn(async move { at_once.lock_all(names(6)).await });
         let queues = async || world.keys("ours/").await.iter().map(|key| key[5..8].to_owned()).collect::<Vec<_>>();
         equals("the queues with a key", ["000", "001", "002", "002"].map(String::from).to_vec(), queues).await;
-        let later = soon("the later name is free", older.mutex("ours/004").lock()).await?;
+        let later = soon("the later name is free", one_by_one.mutex("ours/004").lock()).await?;
         drop((taken, later));
         assert_eq!(soon("it holds all", waiting).await??.guards().len(), 6);
         Ok(())
