@@ -7,7 +7,7 @@ use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
 use crate::common::{IfFree as _, LONG, TestResult, World, on_etcd, soon, until, waits};
-use tenure::etcd_client::Client;
+use tenure::etcd_client::{Client, WatchOptions};
 use tenure::testing::Etcd;
 use tenure::{Loss, Observation, Session, SessionBuilder};
 use tokio_stream::StreamExt;
@@ -124,6 +124,49 @@ async fn a_hold_outlives_its_ttl() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// After a restart of etcd, the proxy resumes its watches at a compacted revision, and etcd cancels them. The proxy keeps
+/// such a watch as long as one client does, and joins the session's next watch of that range to it.
+#[tokio::test]
+async fn waiting_goes_on_after_a_shared_watch_was_cancelled() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let proxy = start(&world).await?;
+    let direct = world.builder().ttl(LONG).open().await?;
+    // Without pings, for which the proxy would soon end the connection.
+    let proxied = Session::builder(Client::connect([&proxy.endpoint], None).await?).ttl(LONG).open().await?;
+    let guard = direct.mutex("name").lock().await?;
+    let (mutex, group) = (proxied.mutex("name"), proxied.group("group"));
+    let waiter = tokio::spawn(async move { mutex.lock().await });
+    let members = tokio::spawn(async move { group.wait_for(1).await });
+    let mut others = Vec::new();
+    for (key, options) in [(guard.key(), None), ("group/", Some(WatchOptions::new().with_prefix()))] {
+        let mut watch = proxied.client().watch(key, options).await?;
+        soon("it is created", watch.message()).await?;
+        others.push(watch);
+    }
+    until("it waits", async || world.keys("name/").await.len() == 2).await;
+    world.quiet_requests().await;
+    for _ in 0..3 {
+        world.client().put("elsewhere", "", None).await?;
+    }
+    world.client().compact(world.revision().await, None).await?;
+
+    world.etcd.kill(0)?;
+    world.etcd.restart(0).await?;
+    for watch in &mut others {
+        assert!(soon("it is cancelled", watch.message()).await?.is_some_and(|reply| reply.canceled()));
+    }
+    // The changes have to come after the reads that follow a break, which would show them.
+    let _member = soon("etcd is back", direct.group("later").join("")).await?;
+    soon("a new stream is open", proxied.group("later").wait_for(1)).await?;
+    world.quiet_requests().await;
+
+    guard.unlock().await?;
+    let _member = direct.group("group").join("").await?;
+    soon("it holds", waiter).await??.unlock().await?;
+    assert_eq!(soon("it sees the member", members).await??.len(), 1);
+    Ok(())
 }
 
 /// If the proxy gets no answer to its own renewal for 6 s, it answers with the seconds that remain. After a restart of

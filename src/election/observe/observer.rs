@@ -24,6 +24,7 @@ use crate::client::kv::Epoch;
 use crate::client::watch::relay::{Refusal, Relayed, StreamFailure};
 use crate::client::watch::shared::{ReadPurpose, ReadTurn, SharedStreams, SharedWatch, StreamChoice};
 use crate::client::watch::token::{TokenAge, pause_after_break};
+use crate::client::watch::unshared;
 use crate::election::leader::Leader;
 use crate::error::{CallError, Error, Result, is_denial, lacks_user};
 use crate::name::{Key, Name};
@@ -332,13 +333,9 @@ impl Observer {
     }
 }
 
-/// Returns the options of a watch from a past revision, which etcd may have compacted.
-///
-/// `grpc-proxy` would join other watches of the same range to one that etcd has cancelled, and they would stay silent.
-/// So this range has an end of its own, after the key of every candidate.
+/// Returns the options of a watch from a past revision. etcd may have compacted that, so the range is [`unshared`].
 fn resuming(name: &Name, revision: i64) -> WatchOptions {
-    let end = [name.prefix().as_bytes(), &[0xff; 8], &fastrand::u64(..).to_be_bytes()].concat();
-    WatchOptions::new().with_start_revision(revision).with_range(end)
+    WatchOptions::new().with_start_revision(revision).with_range(unshared::end_of_prefix(name.prefix().as_bytes()))
 }
 
 fn everyone(name: &Name, reply: &GetResponse) -> ElectionRead {
