@@ -118,9 +118,11 @@ async fn the_log_has_a_lease_in_hex_and_in_decimal() -> TestResult {
 
 #[tokio::test]
 async fn an_error_with_its_causes_has_our_explanation_once() -> TestResult {
+    // This comes first, because it counts the runtime's tasks. Those of a refused connection end a moment later.
+    let denied = denial().await?;
     let port = Port::reserve()?;
     let refused = Session::connect(port.address.to_string()).await.unwrap_err();
-    for (error, reason) in [(refused, "connection refused"), (denial().await?, "keeps keys of its own")] {
+    for (error, reason) in [(refused, "connection refused"), (denied, "keeps keys of its own")] {
         assert!(error.to_string().contains(reason), "{error}");
         assert!(error.source().is_some_and(|cause| cause.is::<etcd_client::Error>()), "{error:?}");
         let text = format!("{:#}", anyhow::Error::from(error)).to_lowercase();
