@@ -6,20 +6,26 @@ use std::time::{Duration, Instant};
 
 use crate::cli::output;
 use crate::common::command::tenure;
-use crate::common::{TestResult, World, on_etcd, until};
-use crate::processes::{Script, lives};
+use crate::common::{TestResult, World, get, on_etcd, until};
+use crate::processes::{Script, lives, signal};
 
 /// Leaves a step that says which signal ends it, and prints the ids of the command and of the step.
 const LEAVES_A_STEP: &str = r#"trap 'exit 7' USR1; exec 3<&0; echo $$
     sh -c 'trap "echo HUP; exit" HUP; trap "echo TERM; exit" TERM; echo $$; read word' <&3 &
     wait"#;
 
-/// Returns the id of the step, when the command has just failed.
-async fn fail(script: &mut Script) -> TestResult<String> {
+/// Starts `tenure` with a command that fails. Returns it with the id of the step, when `tenure` has just noticed the end.
+/// A signal that comes before that counts as one for the command.
+async fn fail(world: &World, flags: &[&str], script: &str) -> TestResult<(Script, String)> {
+    let elect = [&["elect", "--check=127.0.0.1:0", "name", "value"], flags].concat();
+    let mut script = Script::start(tenure(world, &elect), script)?;
+    let address = script.check_address().await?;
     let (command, step) = (script.running.line().await?, script.running.line().await?);
-    assert!(tokio::process::Command::new("kill").args(["-USR1", &command]).status().await?.success());
-    until("the command has ended", async || !lives(&command)).await;
-    Ok(step)
+    assert!(get(&address, "/").await?.starts_with("HTTP/1.1 200"));
+    signal("-USR1", &command).await?;
+    let is_withdrawn = async || get(&address, "/").await.is_ok_and(|answer| answer.starts_with("HTTP/1.1 503"));
+    until("it has noticed the end", is_withdrawn).await;
+    Ok((script, step))
 }
 
 #[tokio::test]
@@ -64,9 +70,8 @@ async fn quiet_hides_the_announcement_of_a_daemon() -> TestResult {
 #[tokio::test]
 async fn a_signal_is_passed_on_within_that_second() -> TestResult {
     on_etcd(async |world: &World| {
-        let mut script = Script::start(tenure(world, &["lock", "name"]), LEAVES_A_STEP)?;
         let begun = Instant::now();
-        fail(&mut script).await?;
+        let (mut script, _) = fail(world, &[], LEAVES_A_STEP).await?;
         script.running.signal("-HUP").await?;
         let is_in_time = begun.elapsed() < Duration::from_secs(1);
         let signal = script.running.line().await?;
@@ -80,8 +85,7 @@ async fn a_signal_is_passed_on_within_that_second() -> TestResult {
 async fn a_loss_kills_the_processes_within_that_second() -> TestResult {
     on_etcd(async |world: &World| {
         let script = LEAVES_A_STEP.replace(r#""echo TERM; exit""#, r#""""#);
-        let mut script = Script::start(tenure(world, &["lock", "--kill-after=0", "name"]), &script)?;
-        let step = fail(&mut script).await?;
+        let (mut script, step) = fail(world, &["--kill-after=0"], &script).await?;
         world.client().delete(world.keys("name/").await.pop().ok_or("it holds")?, None).await?;
         script.running.ends_with(125).await?;
         until("the step has ended", async || !lives(&step)).await;

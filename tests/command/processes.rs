@@ -84,6 +84,11 @@ impl Script {
         }
     }
 
+    /// Returns the address of `--check`.
+    pub(crate) async fn check_address(&mut self) -> TestResult<String> {
+        Ok(self.note("answering checks").await?.split('/').nth(2).ok_or("an address")?.to_owned())
+    }
+
     /// Returns the notes that nobody has read, once all processes have ended.
     pub(crate) async fn last_notes(&mut self) -> TestResult<String> {
         let mut notes = String::new();
@@ -100,7 +105,7 @@ pub(crate) fn lives(process: &str) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 
-async fn signal(signal: &str, process: &str) -> TestResult {
+pub(crate) async fn signal(signal: &str, process: &str) -> TestResult {
     assert!(Command::new("kill").args([signal, process]).status().await?.success());
     Ok(())
 }
@@ -198,13 +203,12 @@ async fn the_check_fails_as_soon_as_the_command_has_ended() -> TestResult {
     on_etcd(async |world: &World| {
         let elect = words(world, "elect --check=127.0.0.1:0 name value");
         let mut script = Script::start(elect, &format!("echo $$; {}; read word", Left::IgnoresSigterm.script()))?;
-        let note = script.note("answering checks").await?;
-        let address = note.split('/').nth(2).ok_or("an address")?;
+        let address = script.check_address().await?;
         let server = script.running.line().await?;
         script.running.line().await?;
         signal("-TERM", &server).await?;
         script.note("until its other processes have ended").await?;
-        assert!(get(address, "/").await?.starts_with("HTTP/1.1 503"));
+        assert!(get(&address, "/").await?.starts_with("HTTP/1.1 503"));
         assert_eq!(world.keys("name/").await.len(), 1);
         script.input = None;
         script.running.ends_with(143).await
