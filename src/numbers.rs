@@ -21,6 +21,7 @@ use crate::guard::runner::Runner;
 use crate::lock::Mutex;
 use crate::name::Name;
 use crate::session::Session;
+use crate::session::driver::view::PlaceOwner;
 use crate::session::watch::list::ListWatch;
 use etcd_client::{GetOptions, KeyValue};
 
@@ -221,6 +222,7 @@ impl NumberPool {
     async fn wait(&self) -> Result<Number> {
         loop {
             let turn: Guard = self.waiters.queue.lock(Rule::MUTEX, self.value(None)).await?;
+            turn.pass_to(PlaceOwner::Waiter);
             if let Ok(number) = turn.run(self.watch()).await {
                 // The caller's next try must not take this key for a waiter.
                 let _ = turn.unlock().await;
@@ -264,7 +266,8 @@ impl NumberPool {
 
     async fn try_lock(&self, number: u32) -> Result<Number> {
         let mutex = self.waiters.session().mutex(format!("{}/{number}", self.name()));
-        let guard = mutex.queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
+        let guard: Guard = mutex.queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
+        guard.pass_to(PlaceOwner::Waiter);
         Ok(Number { guard, number })
     }
 
@@ -278,6 +281,7 @@ impl NumberPool {
         if !self.cooldown.is_zero() {
             number.run(sleep(self.cooldown)).await?;
         }
+        number.pass_to(PlaceOwner::Caller);
         Ok(number)
     }
 }

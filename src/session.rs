@@ -31,7 +31,7 @@
 //! | `core.rs` | the present lease, health and end of the session: `lease`, `safe`, `spawn`, `begin`, `finish` |
 //! | `session_key.rs` | the session key: `session_key`, `rewrite_session_key`, `remember_lease`, `watch_session_key` |
 //! | `driver.rs` | the engine: `acquire`, `try_together`, `release`, `give_up`, `report`, `report_under` |
-//! | `driver/outbox.rs`, `driver/send.rs` | the engine's requests: `post`, `launch` |
+//! | `driver/outbox.rs`, `driver/send.rs` | the engine's requests: `post`, `launch`, `run_on_worker` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |
 //! | `client/requests.rs`, through `Deref` | calls to etcd: `kv`, `call`, `read`, `retry`, `write_once`, `revoke` |
 

@@ -9,6 +9,17 @@
 //!
 //! A `current_thread` runtime gets neither, so a paused clock stays deterministic. One worker alone needs no nudger,
 //! but a [`spare`] thread.
+//!
+//! So it matters how a task is spawned:
+//!
+//! | way | where the task runs | for what |
+//! |---|---|---|
+//! | `Core::spawn` | on the spare thread, if there is one | what has to go on while a worker blocks |
+//! | `Core::spawn_behind_caller` | on the user's runtime | what has to wait for the caller, or what a caller can block |
+//! | `tokio::spawn` | where the present task runs | a helper of that task |
+//! | `spawn` of a stored `Handle` | on that runtime | code that has no `Core`, and that any thread may call |
+//!
+//! With the first two, a panic ends the session, and the end of the user's runtime drops the task.
 
 pub(crate) mod spare;
 
@@ -89,6 +100,7 @@ fn nudge_all() {
 /// tokio keeps that task in a slot from which no other worker steals. An empty task takes the slot.
 pub(crate) fn share_woken_task() {
     if tokio::task::try_id().is_some()
+        && !spare::IS_SPARE.get()
         && let Ok(runtime) = Handle::try_current()
         && runtime.runtime_flavor() == RuntimeFlavor::MultiThread
     {

@@ -1,9 +1,13 @@
-//! With one CPU, tokio starts one worker. A task that blocks it costs no lease, since a spare thread serves the session.
+//! With one CPU, tokio starts one worker. A task that blocks it costs no hold, since a spare thread serves the session.
 
+#[path = "one_worker/batches.rs"]
+mod batches;
 mod common;
+#[path = "one_worker/hang.rs"]
+mod hang;
 
 use std::future::pending;
-use std::sync::mpsc;
+use std::sync::{LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 
 use common::log::Log;
@@ -13,12 +17,43 @@ use tenure::etcd_client::{Client, PutOptions};
 use tenure::testing::Etcd;
 use tenure::{Health, Loss, Role, Session, SessionBuilder, connect_client, connect_options};
 use tokio::sync::{RwLock, oneshot, watch};
+use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 const TTL: Duration = Duration::from_secs(3);
 
 /// Whoever counts threads is alone.
 static THREADS: RwLock<()> = RwLock::const_new(());
+
+/// The subscriber calls `block_in_place` for the warnings that contain this.
+static BLOCKING_WARNING: OnceLock<String> = OnceLock::new();
+
+struct BlockingWriter;
+
+impl std::io::Write for BlockingWriter {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        if BLOCKING_WARNING.get().is_some_and(|text| String::from_utf8_lossy(line).contains(text)) {
+            let runtime = tokio::runtime::Handle::current();
+            tokio::task::block_in_place(|| runtime.block_on(tokio::time::sleep(Duration::from_millis(1))));
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the warnings of all tests, from the first call on. The spare thread knows only the global subscriber.
+fn global_log() -> &'static Log {
+    static LOG: LazyLock<Log> = LazyLock::new(|| {
+        let log = Log::default();
+        let subscriber = tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::WARN);
+        subscriber.with_writer(log.clone().and(|| BlockingWriter)).finish().init();
+        log
+    });
+    &LOG
+}
 
 async fn open(worker: &OneWorker, builder: SessionBuilder) -> TestResult<Session> {
     Ok(worker.run(builder.patience(LONG).open()).await?)
@@ -53,26 +88,50 @@ async fn a_leader_that_blocks_the_only_worker_keeps_its_term() -> TestResult {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_blocked_leader_hears_of_jeopardy() -> TestResult {
+    let _counted = THREADS.read().await;
+    let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
+    let session = connect(&worker, &etcd, TTL).await?;
+    let leader = worker.lead_and_block(&session, "e").await;
+    etcd.kill(0)?;
+    soon("`ending` fires", leader.ending.cancelled()).await;
+    equals("the health", Health::Lost(Loss::Expired), async || *session.health().borrow()).await;
+    Ok(())
+}
+
 /// The next lease needs the disk and a look-up of a name, on threads that may block.
 #[cfg(unix)]
 #[tokio::test]
-async fn a_blocked_leader_hears_of_jeopardy_and_its_session_gets_a_new_lease() -> TestResult {
+async fn a_session_gets_a_new_lease_while_its_worker_is_blocked_for_less_than_a_ttl() -> TestResult {
     let _counted = THREADS.read().await;
     let (etcd, worker, dir) = (Etcd::start().await?, OneWorker::start(), tempfile::tempdir()?);
     let endpoint = etcd.endpoints()[0].replace("127.0.0.1", "localhost");
-    let session = open(&worker, SessionBuilder::connect(endpoint).ttl(TTL).lease_dir(dir.path())).await?;
+    let session = open(&worker, SessionBuilder::connect(endpoint).ttl(LONG).lease_dir(dir.path())).await?;
     let leader = worker.lead_and_block(&session, "e").await;
     let lease = session.lease_id();
     let files = || Vec::from_iter(std::fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path()));
     let earlier = files();
 
     etcd.kill(0)?;
-    soon("`ending` fires", leader.ending.cancelled()).await;
-    equals("the health", Health::Lost(Loss::Expired), async || *session.health().borrow()).await;
     etcd.restart(0).await?;
-    until("a new lease", async || session.health().borrow().is_safe()).await;
-    assert!(session.lease_id() != lease && !leader.term.is_valid());
+    etcd.client().await?.lease_revoke(lease).await?;
+    until("a new lease", async || session.lease_id() != lease).await;
+    assert!(!leader.term.is_valid());
     assert!(files().iter().any(|file| !earlier.contains(file)), "the new lease has no file");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_subscriber_may_call_block_in_place() -> TestResult {
+    let _counted = THREADS.read().await;
+    let (etcd, worker, log) = (Etcd::start().await?, OneWorker::start(), global_log());
+    let session = connect(&worker, &etcd, TTL).await?;
+    let lease = session.lease_id();
+    let warning = BLOCKING_WARNING.get_or_init(|| format!("asks for a new one lease={lease}"));
+    etcd.client().await?.lease_revoke(lease).await?;
+    until("the warning", async || log.written().contains(warning)).await;
+    soon("it goes on", session.mutex("name").lock()).await?.unlock().await?;
     Ok(())
 }
 
@@ -296,13 +355,12 @@ async fn a_session_warns_once_and_works_if_the_system_refuses_the_thread() -> Te
         assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
         return Ok(());
     };
-    let log = Log::default();
-    tracing_subscriber::fmt().with_writer(log.clone()).finish().init();
+    let log = global_log();
     let worker = OneWorker::start();
     let session = open(&worker, SessionBuilder::connect(endpoint)).await?;
     session.mutex("name").lock().await?.unlock().await?;
     session.close().await?;
-    let log = String::from_utf8(log.0.lock().unwrap().clone())?;
+    let log = log.written();
     assert_eq!(log.matches("cannot start a thread").count(), 1, "{log}");
     Ok(())
 }

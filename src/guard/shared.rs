@@ -74,9 +74,11 @@ impl Ending {
         }
     }
 
-    /// Does the same if the hold has passed its deadline.
+    /// Does the same, with a warning, if the hold is a term that has passed its frozen deadline.
     pub(crate) fn abandon_if_expired(self) {
         if self.0.place.loss() == Some(Loss::Expired) {
+            let name = self.0.place.lock_request.name.as_str();
+            tracing::warn!(name, token = %self.0.token, "a term has ended at its deadline: renewals failed after `ending` was called");
             self.abandon();
         }
     }

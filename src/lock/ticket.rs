@@ -21,7 +21,7 @@ const SPENT: &str = "the ticket was granted before and is spent";
 /// If you drop the future of `lock()`, you lose your place. A ticket keeps it: you can wait in a `select!` loop, with a
 /// timeout, or later. Dropping the ticket gives up the place in the background.
 ///
-/// When its turn comes, the ticket holds the lock, even if nobody awaits [`granted`](Self::granted). Everybody behind
+/// When its turn comes, the ticket blocks the queue, even if nobody awaits [`granted`](Self::granted). Everybody behind
 /// it waits until you release the lock or drop the ticket.
 ///
 /// If the session loses its lease, the place is lost, too. [`granted`](Self::granted) then queues again at the back,
@@ -91,8 +91,8 @@ impl<G: Grant> Ticket<G> {
         Ok(grant)
     }
 
-    /// Returns how many are before you in the queue. You hold the lock if it is 0. With readers or a semaphore you can
-    /// also hold it at a later position.
+    /// Returns how many are before you in the queue. It is your turn if that is 0, and with readers or a semaphore
+    /// perhaps earlier. You hold the lock only when [`granted`](Self::granted) has returned.
     ///
     /// # Errors
     ///

@@ -45,7 +45,7 @@ impl Partition {
     /// calls. So the work can use it to [stop its own threads](crate::guide::elections#ending-and-grace).
     #[must_use]
     pub fn ending(&self) -> CancellationToken {
-        self.ending.child_token()
+        self.child_of(&self.ending)
     }
 }
 

@@ -4,11 +4,15 @@
 //!    does, the renewals have to stop.
 //! 2. All such runtimes share one thread. It ends when nobody has it any more, and its last task has ended.
 //! 3. A task that is [lent](SpareThread::spawn_for) to it still ends with its own runtime. Only the worker drops a
-//!    runtime's tasks, so the renewals also [watch](until_abandoned) for a shutdown while it hangs.
+//!    runtime's tasks, so the renewals also look for a [shutdown while it hangs](is_abandoned).
+//! 4. It is the worker of a multi-threaded runtime, since the user's subscriber runs there, and may call
+//!    `block_in_place`.
 
+use std::cell::Cell;
 use std::future::poll_fn;
+use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 use std::{io, process, thread};
@@ -17,7 +21,7 @@ use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::sync::lock;
@@ -30,6 +34,10 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The thread runs while this is set.
 static RUNNING: Mutex<Option<SpareThread>> = Mutex::new(None);
+
+thread_local! {
+    pub(super) static IS_SPARE: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Keeps the thread running.
 #[derive(Clone)]
@@ -61,12 +69,9 @@ impl SpareThread {
         if let Some(spare) = running.as_ref().filter(|spare| spare.process == process::id()) {
             return Ok(spare.clone());
         }
-        // The thread comes first, because tokio panics if a task drops a runtime.
-        let (give, given) = mpsc::channel();
-        thread::Builder::new().name(THREAD.to_owned()).spawn(move || given.recv().map(serve))?;
-        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let runtime = start()?;
         let spare = Self { runtime: runtime.handle().clone().into(), process: process::id() };
-        give.send(runtime).expect("the thread waits for it");
+        spare.runtime.spawn(end_when_unused(runtime));
         Ok(running.insert(spare).clone())
     }
 
@@ -83,19 +88,29 @@ impl SpareThread {
     }
 }
 
-fn serve(runtime: Runtime) {
-    runtime.block_on(async {
-        loop {
-            sleep(IDLE_CHECK_INTERVAL).await;
-            let mut running = lock(&RUNNING);
-            let is_unused = running.as_ref().is_some_and(|spare| Arc::strong_count(&spare.runtime) == 1);
-            // A stream of the user's can outlive its client, and needs the tasks of the connection.
-            if is_unused && runtime.metrics().num_alive_tasks() == 0 {
-                *running = None;
-                return;
-            }
+fn start() -> io::Result<Runtime> {
+    // tokio panics if the system refuses its worker, and a panic may abort the process. So another thread tries first.
+    let _ = thread::Builder::new().spawn(|| {})?.join();
+    let build = || {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name(THREAD).on_thread_start(|| IS_SPARE.set(true));
+        // After `block_in_place`, the thread that is no longer the worker has nothing to wait for.
+        builder.thread_keep_alive(Duration::ZERO).enable_all().build()
+    };
+    catch_unwind(build).unwrap_or_else(|_| Err(io::Error::other("the system allows no more")))
+}
+
+async fn end_when_unused(runtime: Runtime) {
+    loop {
+        sleep(IDLE_CHECK_INTERVAL).await;
+        let mut running = lock(&RUNNING);
+        let is_unused = running.as_ref().is_some_and(|spare| Arc::strong_count(&spare.runtime) == 1);
+        // A stream of the user's can outlive its client, and needs the tasks of the connection.
+        if is_unused && runtime.metrics().num_alive_tasks() == 1 {
+            *running = None;
+            return runtime.shutdown_background();
         }
-    });
+    }
 }
 
 /// A task that two runtimes have. It is dropped with the first clone.
@@ -130,27 +145,18 @@ pub(crate) fn is_shutting_down(runtime: &Handle) -> bool {
     runtime.spawn(async {}).now_or_never().is_some_and(|ended| ended.is_err())
 }
 
-/// Completes when `runtime` was shut down while its worker hangs, two intervals later at most.
-pub(crate) async fn until_abandoned(runtime: &Handle, interval: Duration) {
-    loop {
-        sleep(interval).await;
-        let mut turn = runtime.spawn(async {});
-        while timeout(interval, &mut turn).await.is_err() {
-            // The pool of blocking threads closes without the worker.
-            if runtime.spawn_blocking(|| {}).now_or_never().is_some_and(|ended| ended.is_err()) {
-                return;
-            }
-        }
-    }
+/// Returns whether `runtime` was shut down, even if its worker hangs: the pool of blocking threads closes without it.
+pub(crate) fn is_abandoned(runtime: &Handle) -> bool {
+    runtime.spawn_blocking(|| {}).now_or_never().is_some_and(|ended| ended.is_err())
 }
 
 /// Begins `work` on a thread that may block.
 ///
-/// The spare thread does without tokio's pool, which panics if the system refuses its first thread.
+/// The spare thread does without tokio's pool, where the work would wait for ever if the system refuses a thread.
 pub(crate) fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> BoxFuture<'static, io::Result<T>> {
-    if thread::current().name() != Some(THREAD) {
+    if !IS_SPARE.get() {
         return spawn_blocking(work).map_err(io::Error::other).boxed();
     }
     let (finish, finished) = oneshot::channel();

@@ -37,6 +37,17 @@ impl OneWorker {
         soon("the task ends", self.spawn(task)).await.expect("it does not panic")
     }
 
+    /// Blocks the worker until the result is dropped.
+    pub(crate) async fn block(&self) -> mpsc::Sender<()> {
+        let (began, begins) = tokio::sync::oneshot::channel();
+        self.spawn(async move {
+            let (unblock, unblocked) = mpsc::channel();
+            drop(began.send(unblock));
+            let _ = unblocked.recv();
+        });
+        soon("the task begins", begins).await.expect("it runs")
+    }
+
     /// Spawns a `run` of the election `name`, and returns when its work has begun.
     pub(crate) async fn lead_and_block(&self, session: &Session, name: &str) -> BlockedLeader {
         let (began, mut leaders) = tokio::sync::mpsc::unbounded_channel();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::common::log::Log;
 use crate::common::{TestResult, World, on_both, soon};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Health, Loss, Session};
@@ -45,6 +46,35 @@ async fn a_term_whose_ending_has_fired_ends_at_the_deadline_that_stood_then() ->
         Ok(next.resign().await?)
     })
     .await
+}
+
+/// The session is safe again, so nothing else would tell.
+#[tokio::test(start_paused = true)]
+async fn a_term_that_ends_at_its_frozen_deadline_is_logged() -> TestResult {
+    let (log, _listening) = Log::of_thread();
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
+    let term = session.election("office").campaign("").await?;
+    etcd.freeze();
+    term.ending().cancelled().await;
+    etcd.resume();
+    let loss = term.lost().await;
+    assert_eq!(loss.to_string(), "the deadline has passed after renewals had failed or stopped");
+    let _next = session.election("office").campaign("").await?;
+    assert_eq!(log.written().matches("a term has ended at its deadline").count(), 1);
+    Ok(())
+}
+
+/// No other task has run since the deadline.
+#[tokio::test]
+async fn a_first_token_of_a_lost_term_is_cancelled_at_once() -> TestResult {
+    let session = FakeEtcd::new().session(Duration::from_secs(1)).await?;
+    let term = session.election("office").campaign("").await?;
+    while term.is_valid() {
+        std::thread::sleep(term.deadline().remaining());
+    }
+    assert!(term.ending().is_cancelled());
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,8 @@
 //! request.
 
 use std::mem::take;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
 use tokio::time::sleep;
 
@@ -28,34 +28,39 @@ impl Core {
         let is_first = collected.len() == 1;
         drop(collected);
         if is_first {
-            self.spawn_behind_caller(self.clone().send_collected());
+            self.run_on_worker(Self::send_collected);
             // This puts it behind the tasks that are ready. After `yield_now`, it would wait for a thread that may be
             // blocked.
             share_woken_task();
-            if self.spare.is_some() {
-                self.spawn(self.clone().send_if_blocked());
-            }
         }
     }
 
-    async fn send_collected(self: Arc<Self>) {
-        for batch in self.take_collected() {
-            // A reply on the spare thread would wake its callers one by one, and their next batches would be tiny.
-            self.spawn_behind_caller(self.begin_call(batch));
-        }
-    }
-
-    /// Sends the requests if the caller blocks the only worker.
-    async fn send_if_blocked(self: Arc<Self>) {
-        sleep(TICK_INTERVAL).await;
-        for batch in self.take_collected() {
+    fn send_collected(self: &Arc<Self>) {
+        let outbox = &self.driver.outbox;
+        let requests = take(&mut *lock(&outbox.collected));
+        for batch in Batch::pack(requests, outbox.limit.load(Relaxed)) {
             self.launch(batch);
         }
     }
 
-    fn take_collected(&self) -> Vec<Batch> {
-        let outbox = &self.driver.outbox;
-        let requests = take(&mut *lock(&outbox.collected));
-        Batch::pack(requests, outbox.limit.load(Relaxed))
+    /// Runs `step` between two tasks of the user's runtime. If its only worker has not come to that within a tick, the
+    /// spare thread runs the step.
+    pub(super) fn run_on_worker(self: &Arc<Self>, step: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let core = self.clone();
+        let step = Arc::new(Mutex::new(Some(step)));
+        let run_once = move || {
+            let step = lock(&step).take();
+            if let Some(step) = step {
+                step(&core);
+            }
+        };
+        let run_late = run_once.clone();
+        self.spawn_behind_caller(async move { run_once() });
+        if self.spare.is_some() {
+            self.spawn(async move {
+                sleep(TICK_INTERVAL).await;
+                run_late();
+            });
+        }
     }
 }

@@ -23,19 +23,14 @@ use crate::telemetry::hex;
 
 impl Core {
     pub(super) fn launch(self: &Arc<Self>, batch: Batch) {
-        self.spawn(self.begin_call(batch));
-    }
-
-    /// Counts a call as on its way, and returns its task.
-    pub(super) fn begin_call(self: &Arc<Self>, batch: Batch) -> impl Future<Output = ()> + Send + use<> {
         self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
-        async move {
+        self.spawn(async move {
             let outcome = core.call_in_own_task(core.send(&batch)).await;
             core.driver.outbox.calls.fetch_sub(1, Relaxed);
             let error = match outcome {
                 // After a rewind, no reply counts while the watch stream of the former history may still report.
-                Ok(reply) if core.watches_this_history() => return core.deliver(&batch, reply),
+                Ok(reply) if core.watches_this_history() => return core.deliver_together(batch, reply),
                 // Such a reply is as good as none.
                 Ok(_) => CallError::TimedOut,
                 Err(error) => error,
@@ -45,7 +40,7 @@ impl Core {
             if let Some(reply) = core.closing.run_until_cancelled(judging).await {
                 core.deliver(&batch, reply);
             }
-        }
+        });
     }
 
     async fn send(&self, batch: &Batch) -> Result<BatchReply, etcd_client::Error> {
@@ -62,6 +57,16 @@ impl Core {
             Response::Delete(_) => {}
         }
         batch.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
+    }
+
+    /// Delivers a reply so that none of its callers runs before all are woken. The spare thread would wake the worker
+    /// for each of them, and their next batches would be tiny.
+    fn deliver_together(self: &Arc<Self>, batch: Batch, reply: BatchReply) {
+        if self.spare.is_some() && batch.requests().len() > 1 {
+            self.run_on_worker(move |core| core.deliver(&batch, reply));
+        } else {
+            self.deliver(&batch, reply);
+        }
     }
 
     fn deliver(self: &Arc<Self>, batch: &Batch, reply: BatchReply) {

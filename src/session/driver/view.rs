@@ -41,10 +41,21 @@ pub(crate) enum Progress {
     Granted,
 }
 
+/// Who has a place.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum PlaceOwner {
+    /// A call or a ticket that has not returned a guard yet. Nobody works under it, even if it is granted.
+    #[default]
+    Waiter,
+    /// The user's code has its guard.
+    Caller,
+}
+
 /// The sum of all [events](PlaceEvent) about a place.
 #[derive(Default)]
 pub(crate) struct Status {
     pub(crate) progress: Progress,
+    pub(crate) owner: PlaceOwner,
     /// The create revision of its key: the fencing token.
     pub(crate) created: Option<Revision>,
     pub(crate) ended: Option<(End, Moment)>,
