@@ -59,6 +59,8 @@ async fn releases_do_not_wait_for_a_task_that_was_spawned_after_them() -> TestRe
     worker.spawn(async move {
         drop(guards);
         tokio::spawn(async move { unblocked.recv() });
+        // tokio runs the newest task first. So the one that blocks comes just after the collection is packed.
+        tokio::spawn(async {});
         third.lock().await
     });
     until_released(&etcd).await;
@@ -71,7 +73,8 @@ async fn the_timer_of_a_collection_does_not_split_the_next_one() -> TestResult {
     let _counted = THREADS.read().await;
     let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
     let session = connect(&worker, &etcd, LONG).await?;
-    until("a try keeps its times", async || {
+    let mut tries = 0;
+    until("five tries keep their times", async || {
         let mut guards = guards(&session, 4).await;
         let before = etcd.client().await.unwrap().get("key", None).await.unwrap().header().unwrap().revision();
         // So the first release stays on its way.
@@ -90,7 +93,8 @@ async fn the_timer_of_a_collection_does_not_split_the_next_one() -> TestResult {
         etcd.resume(0).unwrap();
         let writes = until_released(&etcd).await - before;
         assert!(!has_kept_times || writes <= 3, "{writes} writes");
-        has_kept_times
+        tries += usize::from(has_kept_times);
+        tries == 5
     })
     .await;
     Ok(())
