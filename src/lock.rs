@@ -9,6 +9,7 @@ mod reentrant;
 mod rwlock;
 mod semaphore;
 mod ticket;
+pub(crate) mod tries;
 mod with;
 
 pub use self::grant::Grant;

@@ -5,12 +5,13 @@
 //!    one waiter. A caller that sees waiters queues behind them.
 
 use std::collections::HashSet;
+use std::future::pending;
 use std::iter::repeat_with;
 use std::ops::Deref;
 use std::time::Duration;
 
 use fastrand::Rng;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::backoff;
 use crate::engine::rule::Rule;
@@ -19,7 +20,9 @@ use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::guard::runner::Runner;
 use crate::lock::Mutex;
+use crate::lock::tries::{self, Suspect};
 use crate::name::Name;
+use crate::owner::lease_of;
 use crate::session::Session;
 use crate::session::driver::view::PlaceOwner;
 use crate::session::watch::list::ListWatch;
@@ -59,6 +62,13 @@ pub struct NumberPool {
     waiters: Mutex,
     count: u32,
     cooldown: Duration,
+}
+
+/// What a read of the pool has led to.
+enum PoolState {
+    Free(Number),
+    /// No number is free, or others wait. A key without a lease may be the cause.
+    Busy(Option<Suspect>),
 }
 
 impl Session {
@@ -103,9 +113,9 @@ impl NumberPool {
         self.check()?;
         loop {
             let number = match self.find().await {
-                Ok(number) => number,
+                Ok(PoolState::Free(number)) => number,
                 // Waiting survives an outage, and reports every error that it cannot mend.
-                Err(_) => self.wait().await?,
+                Ok(PoolState::Busy(_)) | Err(_) => self.wait().await?,
             };
             if let Ok(number) = self.cool(number).await {
                 return Ok(number);
@@ -125,7 +135,11 @@ impl NumberPool {
     /// As [`take`](Self::take).
     pub async fn try_take(&self) -> Result<Number> {
         self.check()?;
-        self.cool(self.find().await?).await
+        let begun = Instant::now();
+        match self.find().await? {
+            PoolState::Free(number) => self.cool(number).await,
+            PoolState::Busy(suspect) => Err(self.waiters.queue.refuse(tries::blocked(suspect, begun).await)),
+        }
     }
 
     /// Takes a number, and waits for at most `limit`, as [`Mutex::try_lock_for`] does.
@@ -133,8 +147,7 @@ impl NumberPool {
     /// # Errors
     ///
     /// [`Error::NotFree`] if no number was free in time, also if an outage has begun since etcd said so. Those of
-    /// [`take`](Self::take), [`Error::Lost`] if the number is lost in its cooldown, and another error if etcd has not
-    /// said by the limit whether a number is free.
+    /// [`take`](Self::take) and [`Mutex::try_lock_for`], and [`Error::Lost`] if the number is lost in its cooldown.
     ///
     /// # Cancel safety
     ///
@@ -142,11 +155,13 @@ impl NumberPool {
     pub async fn try_take_for(&self, limit: Duration) -> Result<Number> {
         self.check()?;
         let begun = Instant::now();
-        let mut found = self.waiters.queue.answer_within(limit, || self.find()).await;
-        if let (Err(Error::NotFree { .. }), Some(remaining)) = (&found, limit.checked_sub(begun.elapsed())) {
-            found = timeout(remaining, self.wait()).await.unwrap_or(found);
-        }
-        self.cool(found?).await
+        let suspect = match self.waiters.queue.answer_within(limit, || self.find()).await? {
+            PoolState::Free(number) => return self.cool(number).await,
+            PoolState::Busy(suspect) => suspect,
+        };
+        let waiting = async { if begun.elapsed() <= limit { self.wait().await } else { pending().await } };
+        let waited = tries::wait_within(suspect, begun, limit, waiting).await;
+        self.cool(waited.map_err(|blocked| self.waiters.queue.refuse(blocked))??).await
     }
 
     /// Runs `work` with a number, as [`Mutex::with`] does.
@@ -196,7 +211,7 @@ impl NumberPool {
     }
 
     /// Takes a number if one is free and nobody waits. A try fails only if somebody else has succeeded.
-    async fn find(&self) -> Result<Number> {
+    async fn find(&self) -> Result<PoolState> {
         let name = self.waiters.queue.name()?;
         let session = self.waiters.session();
         let prefix = name.prefix();
@@ -206,16 +221,30 @@ impl NumberPool {
             let read = session.core().read(|mut kv| async move { kv.get(prefix, Some(all.clone())).await });
             let mut pool = read.await?.take_kvs();
             pool.retain(|kv| !session.core().has_left(kv));
-            if pool.iter().any(|kv| name.is_direct(kv.key())) {
-                return Err(Error::not_free(self.name()));
-            }
-            let free = self.first_free(&name, &pool, order).ok_or_else(|| Error::not_free(self.name()))?;
+            let has_waiters = pool.iter().any(|kv| name.is_direct(kv.key()));
+            let Some(free) = self.first_free(&name, &pool, order).filter(|_| !has_waiters) else {
+                return Ok(PoolState::Busy(self.suspect(&name, pool)));
+            };
             match self.try_lock(free).await {
                 // The winner may be one of many with the same order.
-                Err(Error::NotFree { .. }) => order = Rng::new(),
-                tried => return tried,
+                Err(Error::NotFree { .. } | Error::KeyTaken { .. }) => order = Rng::new(),
+                tried => return tried.map(PoolState::Free),
             }
         }
+    }
+
+    /// Returns a queue to check if keys without a lease may block the whole pool: its waiters, or each of its numbers.
+    fn suspect(&self, name: &Name, pool: Vec<KeyValue>) -> Option<Suspect> {
+        let (strays, leased): (Vec<_>, Vec<_>) = pool.into_iter().partition(|kv| lease_of(kv) == 0);
+        if strays.iter().any(|kv| name.is_direct(kv.key())) {
+            return self.waiters.queue.suspect(Rule::MUTEX);
+        }
+        if self.first_free(name, &strays, Rng::new()).is_some() {
+            return None;
+        }
+        // A holder may still delete what it has written.
+        let held = leased.iter().filter_map(|kv| name.number_below(kv.key())).find(|number| *number < self.count);
+        self.mutex(held.unwrap_or(0)).queue.suspect(Rule::MUTEX)
     }
 
     /// Waits in the queue, and then for a number.
@@ -265,10 +294,13 @@ impl NumberPool {
     }
 
     async fn try_lock(&self, number: u32) -> Result<Number> {
-        let mutex = self.waiters.session().mutex(format!("{}/{number}", self.name()));
-        let guard: Guard = mutex.queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
+        let guard: Guard = self.mutex(number).queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
         guard.pass_to(PlaceOwner::Waiter);
         Ok(Number { guard, number })
+    }
+
+    fn mutex(&self, number: u32) -> Mutex {
+        self.waiters.session().mutex(format!("{}/{number}", self.name()))
     }
 
     /// Returns the value of a mutex's key that also tells of the pool, so that the command can show it as one.

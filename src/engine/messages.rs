@@ -126,6 +126,8 @@ pub(crate) enum PlaceEvent {
     },
     /// It waits. It can no longer be refused because another kind of lock uses the name, as far as its list has shown.
     Queued,
+    /// Of the keys before it, one may have no lease. `Behind` follows, or the end of a try.
+    MetStray,
     /// The lock is not free, also without the keys that the session is deleting.
     Behind,
     /// It waits for the key with this create revision, which may have no lease.

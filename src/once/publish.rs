@@ -19,7 +19,7 @@ use super::date::Date;
 use super::records::{JobRecords, status_key, stored_status};
 use super::status::{JobStatus, JobTry, Lapse};
 use crate::error::{Error, Result};
-use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
+use crate::lock::tries::LEAST_ANSWER_TIMEOUT;
 use crate::owner::lease_of;
 use crate::session::lease::random_id;
 use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};

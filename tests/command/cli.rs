@@ -541,6 +541,27 @@ async fn show_marks_a_key_without_a_lease_and_a_lease_of_days() -> TestResult {
     .await
 }
 
+/// The crate has an error of its own for that, but scripts know 124.
+#[tokio::test]
+async fn a_lock_behind_a_key_without_a_lease_is_not_free() -> TestResult {
+    on_etcd(async |world: &World| {
+        world.client().put("name/data", "", None).await?;
+        for arguments in [
+            &["lock", "--try", "name"][..],
+            &["lock", "--try", "--number=2", "name"],
+            &["elect", "--try", "name", "value"],
+        ] {
+            let output = soon("it ends", tenure(world, arguments).output()).await?;
+            let said = String::from_utf8(output.stderr)?;
+            assert_eq!(output.status.code(), Some(124), "{said}");
+            assert!(said.contains("not free") && said.contains("name/data"), "{said}");
+        }
+        world.client().delete("name/data", None).await?;
+        Ok(())
+    })
+    .await
+}
+
 #[tokio::test]
 async fn ls_and_show_tell_who_holds_and_who_waits() -> TestResult {
     on_etcd(async |world: &World| {

@@ -37,6 +37,20 @@ fn a_try_fails_with_the_name_if_another_replica_holds() {
     });
 }
 
+/// Nobody will release that key, so a caller must not skip its work as if the lock were busy.
+#[test]
+fn a_try_fails_with_the_key_if_one_without_a_lease_is_in_the_way() {
+    in_memory(without_try, async |call| {
+        for limit in [Duration::ZERO, 3 * SECOND] {
+            let stage = Stage::new(call, Options { limit, ..USUAL }).await;
+            let stray = format!("{}/data", stage.caller.name);
+            stage.client.clone().put(stray.as_str(), "", None).await.unwrap();
+            let error = answer(&stage).await.expect_err("the lock is blocked");
+            assert!(matches!(&error, Error::KeyTaken { key, lease: 0, .. } if *key == stray), "{error:?}");
+        }
+    });
+}
+
 /// The same call was dropped a moment ago, or its guard was. Its key is still there.
 #[test]
 fn a_try_succeeds_if_only_an_abandoned_key_of_its_session_is_in_the_way() {

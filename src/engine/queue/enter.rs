@@ -172,7 +172,7 @@ impl Queue {
             self.advance(id, Stage::Holds);
             context.tell(id, PlaceEvent::Granted(None));
         } else if tries.is_some() {
-            self.end(context, id, End::NotFree);
+            self.turn_away(context, id, listing.as_ref().map_or(&[], |listing| &listing.keys));
         } else {
             self.advance(id, Stage::Waits(created));
             let is_checking = self.check_kind(id, listing.as_ref().map_or(&[], |listing| &listing.keys));
@@ -202,7 +202,7 @@ impl Queue {
             return;
         }
         if self.is_taken(id, &listing.keys) {
-            return self.end(context, id, End::NotFree);
+            return self.turn_away(context, id, &listing.keys);
         }
         if !self.has_room(id, &listing.keys, Revision::MAX) {
             let leaving = listing.keys.iter().filter(|listed| self.stage_of(&listed.key) == Some(Stage::Ended));
@@ -226,8 +226,18 @@ impl Queue {
     /// Ends a try that was to hold together with others. Only a try of its own finds out which kind of lock came first.
     fn declined(&mut self, context: &mut Context, id: PlaceId, met: &[Listed]) {
         let is_alike = met.iter().all(|listed| self.places[&id].rule.mismatch(listed.stated).is_none());
-        let end = if is_alike && self.is_taken(id, met) { End::NotFree } else { End::Declined };
-        self.end(context, id, end);
+        if is_alike && self.is_taken(id, met) {
+            return self.turn_away(context, id, met);
+        }
+        self.end(context, id, End::Declined);
+    }
+
+    /// Ends a try because of these keys.
+    fn turn_away(&mut self, context: &mut Context, id: PlaceId, met: &[Listed]) {
+        if met.iter().any(|listed| listed.lease == 0) {
+            context.tell(id, PlaceEvent::MetStray);
+        }
+        self.end(context, id, End::NotFree);
     }
 
     /// Returns whether somebody else is in the way of a try. A key of the session without a place was deleted after the

@@ -208,7 +208,11 @@ impl Queue {
         if self.waits.unnotified.is_empty() || !self.waits_for_others(first) {
             return;
         }
+        let meets_stray = self.older_keys(first).any(|listed| listed.lease == 0);
         for id in take(&mut self.waits.unnotified).into_iter().filter(|id| self.places.contains_key(id)) {
+            if meets_stray {
+                context.tell(id, PlaceEvent::MetStray);
+            }
             context.tell(id, PlaceEvent::Behind);
         }
     }

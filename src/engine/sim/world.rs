@@ -321,7 +321,11 @@ impl World {
             PlaceEvent::Forgotten => {
                 self.sessions[s].places.remove(&id);
             }
-            PlaceEvent::Queued | PlaceEvent::Stray(..) | PlaceEvent::Error(_) | PlaceEvent::Left(_) => {}
+            PlaceEvent::Queued
+            | PlaceEvent::MetStray
+            | PlaceEvent::Stray(..)
+            | PlaceEvent::Error(_)
+            | PlaceEvent::Left(_) => {}
         }
     }
 

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::{Error, Result};
 use crate::guard::Guard;
-use crate::lock::queue_handle::LEAST_ANSWER_TIMEOUT;
+use crate::lock::tries::LEAST_ANSWER_TIMEOUT;
 use crate::once::Once;
 use crate::once::date::Date;
 use crate::once::expiry::RecordValue;

@@ -31,6 +31,8 @@ pub(crate) struct Claim {
     place: Option<Arc<PlaceView>>,
     /// The lease under which it has last been in the queue, until it has reported that loss.
     lost: Option<i64>,
+    /// It has found the lock taken, and one of the keys before it may have no lease.
+    pub(crate) has_met_stray: bool,
     waiting: Waiting,
 }
 
@@ -40,7 +42,8 @@ pub(crate) enum Together {
     Granted(Vec<Claim>),
     /// Somebody else is in the way of the one with this index, and of none before it.
     Taken(usize),
-    /// Only single tries can tell: etcd refuses the transaction, or a key is in the way that may not count.
+    /// Only single tries can tell: etcd refuses the transaction, or a key is in the way that may not count or may
+    /// have no lease.
     Undecided,
 }
 
@@ -49,7 +52,7 @@ impl Claim {
     pub(crate) fn new(session: &Session, lock_request: Arc<LockRequest>) -> Self {
         let waiting = Waiting::new(lock_request.rule.kind, lock_request.name.as_str(), session.identity());
         let place = session.core().take_over(&lock_request);
-        let claim = Self { session: session.clone(), lock_request, place, lost: None, waiting };
+        let claim = Self { session: session.clone(), lock_request, place, lost: None, has_met_stray: false, waiting };
         if let Some(place) = &claim.place {
             claim.waiting.under(&place.key);
         }
@@ -79,7 +82,7 @@ impl Claim {
             return Ok(Together::Granted(claims));
         }
         let taken = places.iter().position(|place| matches!(place.status().ended, Some((End::NotFree, _))));
-        Ok(taken.map_or(Together::Undecided, Together::Taken))
+        Ok(taken.filter(|taken| !claims[*taken].has_met_stray).map_or(Together::Undecided, Together::Taken))
     }
 
     pub(crate) fn place(&self) -> Option<&Arc<PlaceView>> {
@@ -158,6 +161,7 @@ impl Claim {
             let is_over = is_over(&status);
             let ahead = take(&mut status.ahead);
             let stray = status.take_stray();
+            self.has_met_stray |= status.has_met_stray;
             drop(status);
             if let Some(ahead) = ahead {
                 self.waiting.behind(ahead);

@@ -64,6 +64,7 @@ pub(crate) struct Status {
     /// Boxed, because few of thousands of waiters have any.
     pub(crate) setbacks: Option<Box<Setbacks>>,
     pub(crate) ahead: Option<u32>,
+    pub(crate) has_met_stray: bool,
     pub(crate) cause: Option<Cause>,
     /// For direct hand-over: the secret of its key.
     pub(crate) sealed: Option<Box<SealedKey>>,
@@ -105,6 +106,7 @@ impl Status {
                 self.ahead = ahead.and_then(|ahead| ahead.try_into().ok());
             }
             PlaceEvent::Queued => self.progress = self.progress.max(Progress::Queued),
+            PlaceEvent::MetStray => self.has_met_stray = true,
             PlaceEvent::Behind => self.progress = self.progress.max(Progress::Behind),
             PlaceEvent::Stray(key, created) => self.setbacks_mut().stray = Some((key, created)),
             PlaceEvent::Granted(cause) => {

@@ -252,7 +252,11 @@ pub(super) async fn wait(
     };
     let waited = tokio::select! {
         waited = acquire(session.clone(), wanted.limit.remaining()) => match waited {
-            Err(Error::NotFree { .. }) => Waited::NotFree,
+            // For other locks, `obstacle` names the key.
+            Err(error @ Error::KeyTaken { .. }) if wanted.numbers.is_some() => {
+                return Err(Failure::new(NOT_FREE, format_args!("{name}: not free: {error}")));
+            }
+            Err(Error::NotFree { .. } | Error::KeyTaken { .. }) => Waited::NotFree,
             waited => waited.map_err(|error| Failure::of(name, &error))?,
         },
         () = telling => unreachable!("it never completes"),
