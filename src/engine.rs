@@ -195,6 +195,16 @@ impl Engine {
         self.queues.get(prefix_of(key)).is_some_and(|queue| queue.has_created(key))
     }
 
+    /// Returns whether a place holds in the queue in which `key` lies.
+    pub(crate) fn holds_above(&self, key: &[u8]) -> bool {
+        self.queues.get(prefix_of(key)).is_some_and(|queue| queue.holders > 0)
+    }
+
+    /// Returns whether a place holds or waits in the queue in which `key` lies.
+    pub(crate) fn uses_above(&self, key: &[u8]) -> bool {
+        self.queues.get(prefix_of(key)).is_some_and(Queue::is_in_use)
+    }
+
     /// Returns how many requests can be sent at once.
     pub(crate) fn in_flight_permits(&self) -> usize {
         self.context.in_flight_permits
@@ -279,6 +289,7 @@ impl Engine {
     }
 }
 
-fn prefix_of(key: &[u8]) -> &[u8] {
+/// Returns the prefix of the queue in which `key` lies.
+pub(crate) fn prefix_of(key: &[u8]) -> &[u8] {
     &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }

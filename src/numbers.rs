@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use std::future::pending;
 use std::iter::repeat_with;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -296,7 +297,8 @@ impl NumberPool {
     async fn try_lock(&self, number: u32) -> Result<Number> {
         let guard: Guard = self.mutex(number).queue.try_lock(Rule::MUTEX, self.value(Some(number))).await?;
         guard.pass_to(PlaceOwner::Waiter);
-        Ok(Number { guard, number })
+        let pool = self.waiters.session().core().pools.get(self.waiters.queue.name()?.prefix(), || ());
+        Ok(Number { guard, number, _pool: pool })
     }
 
     fn mutex(&self, number: u32) -> Mutex {
@@ -335,6 +337,8 @@ fn order_of(identity: &str) -> Rng {
 pub struct Number {
     guard: Guard,
     number: u32,
+    /// The session refuses keys directly below the pool for so long.
+    _pool: Arc<()>,
 }
 
 impl Number {

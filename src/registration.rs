@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::lock::queue_handle::QueueHandle;
 use crate::name;
 use crate::session::Session;
 use crate::session::own_key::OwnKey;
@@ -51,15 +52,16 @@ impl Session {
     /// The session's namespace is put before the key. Otherwise the key is up to you, and may begin with a slash. Do
     /// not use the part before its last slash as the name of a lock or an election: the key would count as a holder. If
     /// your process restarts within the TTL, its old key still exists. You then get
-    /// [`Error::KeyTaken`](crate::Error::KeyTaken) until the old lease has expired.
+    /// [`Error::KeyTaken`] until the old lease has expired.
     ///
     /// # Errors
     ///
-    /// - [`Error::KeyTaken`](crate::Error::KeyTaken) if the key exists with another lease or without one.
-    /// - [`Error::InvalidName`](crate::Error::InvalidName) if the key is empty, has more than 16,384 bytes, ends with a
-    ///   slash or begins with `~`.
-    /// - [`Error::Closed`](crate::Error::Closed) if the session is closed first.
-    /// - [`Error::Etcd`](crate::Error::Etcd) if etcd refuses. An outage of etcd is no error.
+    /// - [`Error::KeyTaken`] if the key exists with another lease or without one.
+    /// - [`Error::InvalidName`] if the key is empty, has more than 16,384 bytes, ends with a
+    ///   slash or begins with `~`. Also if it lies directly below a lock, an election or a pool that this session holds
+    ///   or waits for.
+    /// - [`Error::Closed`] if the session is closed first.
+    /// - [`Error::Etcd`] if etcd refuses. An outage of etcd is no error.
     ///
     /// # Cancel safety
     ///
@@ -67,6 +69,11 @@ impl Session {
     pub async fn register(&self, key: impl AsRef<str>, value: impl Into<Vec<u8>>) -> Result<Registration> {
         name::check_key(key.as_ref())?;
         warn_of_repeated_namespace(self.core().namespace(), key.as_ref());
+        if key.as_ref().rsplit_once('/').is_some_and(|(above, _)| QueueHandle::new(self, above).is_in_use()) {
+            let reason = "it lies directly below a lock, an election or a pool that this session uses, and would block \
+                          it: choose another prefix";
+            return Err(Error::InvalidName { name: key.as_ref().to_owned(), reason });
+        }
         let key = format!("{}{}", self.core().namespace(), key.as_ref());
         let own = OwnKey::named(self.core(), key.clone());
         let registration = Registration { key: key.into(), own, session: self.clone() };
@@ -86,8 +93,8 @@ impl Registration {
     ///
     /// # Errors
     ///
-    /// Those of [`Session::register`]. If the update fails, the old value stays.
-    /// [`Error::Unknown`](crate::Error::Unknown) if etcd does not answer before the session's
+    /// Those of [`Session::register`], except `InvalidName`. If the update fails, the old value stays.
+    /// [`Error::Unknown`] if etcd does not answer before the session's
     /// [deadline](Session::deadline). The session then writes the value as soon as etcd answers again.
     ///
     /// # Cancel safety
@@ -103,9 +110,9 @@ impl Registration {
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`](crate::Error::Closed) if the session is closed first,
-    /// [`Error::Lost`](crate::Error::Lost) if the lease ends before etcd answers, and
-    /// [`Error::Etcd`](crate::Error::Etcd) if etcd refuses for one TTL, for example because of a missing permission.
+    /// [`Error::Closed`] if the session is closed first,
+    /// [`Error::Lost`] if the lease ends before etcd answers, and
+    /// [`Error::Etcd`] if etcd refuses for one TTL, for example because of a missing permission.
     /// The key is then deleted with its lease.
     ///
     /// # Cancel safety

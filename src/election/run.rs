@@ -16,6 +16,7 @@ use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
 use crate::guard::runner::{Runner, WorkEnd};
 use crate::kind::Kind;
+use crate::lock::name_use::NameUse;
 use crate::telemetry::{log_failure, log_failure_of_work};
 
 /// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
@@ -126,9 +127,9 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = ()>,
     {
-        // Before the first poll, since the caller may spawn the future and ask a clone at once.
-        self.shared.begin_run();
+        let name_use = self.begin_run();
         async move {
+            let _name_use = log_failure(self.name(), name_use)?;
             let work = move |term| work(term).never_error();
             let ended = self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await;
             log_failure(self.name(), ended).map(drop)
@@ -181,8 +182,9 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
-        self.shared.begin_run();
+        let name_use = self.begin_run();
         async move {
+            let _name_use = log_failure(self.name(), name_use)?;
             let ended = self.lead_until(LeadingCall::TryRun, value.into(), shutdown.clone(), work).await;
             let is_closing = self.queue.session().core().closing().now_or_never().is_some();
             if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() && !is_closing {
@@ -237,6 +239,12 @@ impl Election {
         }
     }
 
+    /// Call this before the first poll. The caller may spawn the future, and ask a clone or register a key at once.
+    fn begin_run(&self) -> Result<NameUse> {
+        self.shared.begin_run();
+        self.queue.begin_use(Kind::Election)
+    }
+
     /// Leads again and again, until `shutdown` fires or the work of a `try_run` has a result.
     async fn lead_until<F, Fut, E>(
         &self,
@@ -249,7 +257,6 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
-        let _name_use = self.queue.begin_use(Kind::Election)?;
         let session = self.queue.session();
         let ttl = session.ttl();
         let mut pauses = backoff::delays_up_to(ttl);

@@ -57,6 +57,8 @@ pub(super) struct Queue {
     /// Boxed, because half of each node stays empty if the keys come in their order.
     places: BTreeMap<PlaceId, Box<Place>>,
     owners: HashMap<Key, PlaceId>,
+    /// How many of the places hold.
+    pub(super) holders: usize,
     requests: BTreeMap<RequestId, Sent>,
     /// Those of them that have to be copied.
     overdue: BTreeSet<RequestId>,
@@ -284,6 +286,7 @@ impl Queue {
             is_stalled: false,
             places: BTreeMap::new(),
             owners: HashMap::new(),
+            holders: 0,
             requests: BTreeMap::new(),
             overdue: BTreeSet::new(),
             postponed: BTreeSet::new(),
@@ -308,6 +311,10 @@ impl Queue {
 
     pub(super) fn is_idle(&self) -> bool {
         self.places.is_empty() && self.requests.is_empty() && self.waits.watches.is_empty()
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        self.places.values().any(|place| place.stage != Stage::Ended)
     }
 
     pub(super) fn has_created(&self, key: &[u8]) -> bool {
@@ -447,6 +454,8 @@ impl Queue {
     /// Moves a place to a later stage.
     fn advance(&mut self, id: PlaceId, stage: Stage) {
         let before = replace(&mut self.place(id).stage, stage);
+        self.holders += usize::from(stage == Stage::Holds);
+        self.holders -= usize::from(before == Stage::Holds);
         self.order.delayed.remove(&id);
         self.order.parked.remove(&id);
         if let Stage::Waits(created) = before {

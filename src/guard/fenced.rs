@@ -1,9 +1,9 @@
 //! Transactions that etcd applies only while one or several locks are held.
 
 use super::Guard;
+use crate::engine::prefix_of;
 use crate::error::{Error, Result};
-use crate::name::Name;
-use etcd_client::proto::{PbTxnOpRequest, PbTxnRequest};
+use etcd_client::proto::{PbPutRequest, PbTxnOpRequest, PbTxnRequest};
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tonic::Code;
 
@@ -48,27 +48,35 @@ fn end_writes(guards: &[&Guard]) {
     }
 }
 
-/// Fails for a put, in any branch, that would block one of these locks for ever.
+/// Fails for a put, in any branch, that would block a queue in which the session holds.
 fn refuse_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) -> Result<()> {
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
             Some(PbTxnOpRequest::RequestTxn(nested)) => refuse_puts_into_queues(guards, nested)?,
-            Some(PbTxnOpRequest::RequestPut(put)) if put.lease == 0 && !put.ignore_lease => {
-                let is_queue = |name: &&Name| put.key.starts_with(name.prefix().as_bytes()) && name.is_direct(&put.key);
-                if let Some(name) = guards.iter().map(|guard| &*guard.place().lock_request.name).find(is_queue) {
-                    let reason = format!(
-                        "the key {:?} lies directly below its own lock {:?}, and would block it for ever: keep the \
-                         data under another prefix",
-                        String::from_utf8_lossy(&put.key),
-                        name.as_str()
-                    );
-                    return Err(Error::InvalidOption { option: "txn", reason });
-                }
+            Some(PbTxnOpRequest::RequestPut(put)) if blocks(guards, put) => {
+                let reason = format!(
+                    "the key {:?} lies directly below a lock, an election or a pool that this session holds, and would \
+                     block it: keep the data under another prefix",
+                    String::from_utf8_lossy(&put.key),
+                );
+                return Err(Error::InvalidOption { option: "txn", reason });
             }
             _ => {}
         }
     }
     Ok(())
+}
+
+/// A put to the key of a hold adds nothing to its queue, unless it takes the key off its lease. The session forgets a
+/// hold at its deadline, while etcd may still apply its transactions: so the `guards` count in any case.
+fn blocks(guards: &[Guard], put: &PbPutRequest) -> bool {
+    let core = guards[0].session.core();
+    let key = &*put.key;
+    let prefix = prefix_of(key);
+    let guard = guards.iter().find(|guard| guard.place().lock_request.name.prefix().as_bytes() == prefix);
+    let is_held = || guard.is_some_and(|guard| *guard.place().key == *key) || core.has_created(key);
+    let has_lease = put.lease != 0 || put.ignore_lease;
+    (guard.is_some() || core.holds_above(key)) && !(has_lease && is_held())
 }
 
 /// Adds the conditions to `txn`.

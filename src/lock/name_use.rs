@@ -24,14 +24,19 @@ pub(crate) struct NameUses {
 impl NameUses {
     /// Fails if the name is in use for another kind.
     pub(crate) fn begin(&mut self, asked: Kind) -> Result<NameUse> {
-        let leads = self.term.upgrade().is_some_and(|term| term.stands());
-        let kind = self.present.upgrade().unwrap_or_else(|| Arc::new(if leads { Kind::Election } else { asked }));
+        let kind = self.present.upgrade().unwrap_or_else(|| Arc::new(self.kind().unwrap_or(asked)));
         let used = NameUse(kind);
         if *used.0 != asked {
             return Err(Error::KindMismatch { stored: used.0.as_str(), asked: asked.as_str() });
         }
         self.present = Arc::downgrade(&used.0);
         Ok(used)
+    }
+
+    /// Returns the kind for which the name is in use.
+    pub(crate) fn kind(&self) -> Option<Kind> {
+        let leads = self.term.upgrade().is_some_and(|term| term.stands());
+        self.present.upgrade().map(|kind| *kind).or(leads.then_some(Kind::Election))
     }
 
     pub(crate) fn note_term(&mut self, term: &Arc<PlaceView>) {

@@ -11,6 +11,7 @@ pub(crate) mod claim;
 mod outbox;
 mod send;
 pub(super) mod state;
+mod uses;
 pub(crate) mod view;
 
 use std::pin::pin;
@@ -101,9 +102,7 @@ impl Core {
         lock_request: &Arc<LockRequest>,
     ) -> Arc<PlaceView> {
         // They would be in its way.
-        for place in running.given_up.remove(lock_request.name.as_str()).into_iter().flatten() {
-            running.engine.release(place.id, &place.key, HandOff::AtOnce);
-        }
+        running.release_given_up_of(&lock_request.name);
         let mut sealed = None;
         let (id, key) = running.engine.acquire(lock_request, |key| {
             let history = self.kv.known();

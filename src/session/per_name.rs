@@ -26,4 +26,9 @@ impl PerName {
         values.insert(name.into(), weak);
         value
     }
+
+    /// Returns whether somebody has the value of this name.
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        lock(&self.0).get(name).is_some_and(|value| value.strong_count() > 0)
+    }
 }

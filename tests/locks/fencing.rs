@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, waits};
-use tenure::etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp, TxnOpResponse};
+use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, FencingToken, Guard, Loss, Ticket};
 use tokio::sync::mpsc;
@@ -286,10 +286,9 @@ async fn a_put_without_a_lease_into_the_own_queue_is_refused() -> TestResult {
     }
     assert_eq!(world.requests().await.txns, before);
 
-    let leased = TxnOp::put(key, "1", Some(PutOptions::new().with_lease(session.lease_id())));
     let elsewhere = ["bank/accounts/8", "bank/accounts/8/a/b", "bank/accounts/80/a", "accounts/8/balance"];
-    for txn in elsewhere.map(|key| put(key, "1")).into_iter().chain([Txn::new().and_then([leased])]) {
-        guards.txn(txn).await?;
+    for key in elsewhere {
+        guards.txn(put(key, "1")).await?;
     }
     guards.txn(Txn::new().and_then([TxnOp::delete(key, None)])).await?;
     Ok(session.close().await?)

@@ -29,6 +29,7 @@ mod rwlock;
 mod schedule;
 mod semaphore;
 mod short_transactions;
+mod strays;
 mod telemetry;
 mod try_lock;
 mod viewer;

@@ -14,7 +14,7 @@ use crate::engine::Engine;
 use crate::engine::messages::{HandOff, Limits, PlaceId, Request};
 use crate::engine::retry_tokens::RetryKind;
 use crate::error::Loss;
-use crate::name::Key;
+use crate::name::{Key, Name};
 use crate::session::direct::handover::Question;
 use crate::session::lease::Lease;
 
@@ -93,6 +93,13 @@ impl RunningEngine {
     /// Releases the places that nobody has taken over.
     pub(super) fn release_given_up(&mut self) {
         for place in take(&mut self.given_up).into_values().flatten() {
+            self.engine.release(place.id, &place.key, HandOff::AtOnce);
+        }
+    }
+
+    /// Does the same for one name.
+    pub(super) fn release_given_up_of(&mut self, name: &Name) {
+        for place in self.given_up.remove(name.as_str()).into_iter().flatten() {
             self.engine.release(place.id, &place.key, HandOff::AtOnce);
         }
     }

@@ -1,0 +1,29 @@
+//! Which queues a session uses. Any other key that it wrote there would stand in the queue, and block it.
+
+use std::sync::Arc;
+
+use crate::engine::prefix_of;
+use crate::name::Name;
+use crate::session::core::Core;
+
+impl Core {
+    /// Returns whether `key` lies directly below a name that the session holds, or below the pool of one of its numbers.
+    pub(crate) fn holds_above(&self, key: &[u8]) -> bool {
+        str::from_utf8(prefix_of(key)).is_ok_and(|prefix| self.pools.contains(prefix))
+            || self.driver_state().running.as_ref().is_some_and(|running| running.engine.holds_above(key))
+    }
+
+    /// Returns whether `key` is that of a place of the session.
+    pub(crate) fn has_created(&self, key: &[u8]) -> bool {
+        self.driver_state().running.as_ref().is_some_and(|running| running.engine.has_created(key))
+    }
+
+    /// Returns whether the session holds `name` or waits for it, or has a number of the pool with that name.
+    pub(crate) fn uses_name(self: &Arc<Self>, name: &Name) -> bool {
+        let has_place = self.report(|running| {
+            running.release_given_up_of(name);
+            running.engine.uses_above(name.prefix().as_bytes())
+        });
+        has_place == Some(true) || self.pools.contains(name.prefix())
+    }
+}
