@@ -1,10 +1,12 @@
 //! A session cannot campaign and join under one name. Its candidate would wait behind its own member for ever.
+//! Nor can it run a job under the name of its election.
 
 use std::fmt::Debug;
 use std::future::pending;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::common::{ByHand, TestResult, World, equals, on_both, soon, until};
+use futures_util::FutureExt as _;
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Session};
 use tokio::sync::Notify;
@@ -115,5 +117,50 @@ async fn a_member_uses_its_name_between_its_leases() -> TestResult {
     etcd.disconnect(&session);
     until("the lease is lost", async || matches!(*session.health().borrow(), tenure::Health::Lost(_))).await;
     cannot_campaign(&session).await;
+    Ok(())
+}
+
+/// The job would wait behind the term whose work awaits it.
+#[tokio::test]
+async fn a_job_is_refused_while_its_session_campaigns_or_leads() -> TestResult {
+    on_both(async |world: &World| {
+        let session = world.session().await?;
+        let (job, election) = (session.once(NAME).keep(TTL), session.election(NAME));
+        let work = |_| async {
+            is_refused(job.run("slot", || async {}), "election").await;
+            is_refused(job.clone().every(TTL, CancellationToken::new(), async |_| Ok::<_, Error>(())), "election")
+                .await;
+            Ok::<_, Error>(())
+        };
+        election.clone().try_run("", CancellationToken::new(), work).await??;
+
+        let theirs = world.session().await?.election(NAME).campaign("").await?;
+        let ticket = election.enqueue("").await?;
+        // It is ready at its first poll, so it has made no request.
+        is_refused(async { job.claim("slot").now_or_never().expect("it does not wait") }, "election").await;
+        is_refused(async { job.claim_every(TTL)?.next().now_or_never().expect("it does not wait") }, "election").await;
+        drop((ticket, theirs));
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_election_is_not_refused_for_a_job_and_ends_its_schedule() -> TestResult {
+    let etcd = FakeEtcd::new();
+    etcd.set_date(UNIX_EPOCH);
+    let session = etcd.session(TTL).await?;
+    let (job, election) = (session.once(NAME).keep(TTL), session.election(NAME));
+    let slot = job.claim("slot").await?.ok_or("it has not run")?;
+    let mut ticket = election.enqueue("").await?;
+    slot.done().await?;
+    soon("it leads", ticket.granted()).await?.resign().await?;
+
+    let mut schedule = job.claim_every(TTL)?;
+    schedule.next().await?.ok_or("it is due")?.1.done().await?;
+    let mut next = ByHand::new(schedule.next());
+    next.poll_until_quiet().await;
+    let _term = election.campaign("").await?;
+    is_refused(next.end(), "election").await;
     Ok(())
 }
