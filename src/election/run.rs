@@ -1,6 +1,7 @@
 //! Leading for as long as a service lives.
 
 use std::future::Future;
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -65,6 +66,8 @@ impl Election {
     ///   [`grace`](Self::grace) period, and at the deadline at the latest. Then it resigns.
     /// - **If the leadership is lost**, `run` drops the work at once.
     /// - **If the work returns**, `run` resigns and campaigns again, behind the other candidates.
+    /// - **If the work panics**, `run` logs that, resigns, and campaigns again after a pause. The next term finds your
+    ///   state as the panic has left it.
     ///
     /// If renewals fail when this replica is elected, `run` keeps the term, and calls `work` when they are acknowledged
     /// again.
@@ -110,8 +113,9 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`] if the session is closed before `shutdown`, [`Error::Panicked`] if the work panics, and the
-    /// errors of [`campaign`](Self::campaign). `run` has resigned by then.
+    /// [`Error::Closed`] if the session is closed before `shutdown`, and the errors of [`campaign`](Self::campaign).
+    /// [`Error::Panicked`] if the work panics in two terms in a row, and the second is shorter than the TTL: then the
+    /// process probably needs a restart. The same if it panics after `shutdown`. `run` has resigned by then.
     ///
     /// # Cancel safety
     ///
@@ -166,8 +170,9 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// As [`run`](Self::run). The inner `Err` is the error of the work. [`Error::Lost`] if the work has returned `Ok`,
-    /// but the term turns out to have ended before. If etcd only fails to confirm the resignation, that is no error.
+    /// As [`run`](Self::run), but any panic is an [`Error::Panicked`]. The inner `Err` is the error of the work.
+    /// [`Error::Lost`] if the work has returned `Ok`, but the term turns out to have ended before. If etcd only fails
+    /// to confirm the resignation, that is no error.
     ///
     /// # Cancel safety
     ///
@@ -262,6 +267,7 @@ impl Election {
         let mut pauses = backoff::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
         let mut has_failed = false;
+        let mut has_panicked = false;
         let is_try_run = call == LeadingCall::TryRun;
         loop {
             // Campaign. The candidate states its priority for as long as it waits.
@@ -292,21 +298,28 @@ impl Election {
             drop(term);
 
             // The replica has resigned, so the next leader does not wait for what the caller does with the result.
+            let is_short = elected.elapsed() < ttl;
+            let follows_panic = replace(&mut has_panicked, matches!(outcome, WorkEnd::Panicked(_)));
             match outcome {
                 WorkEnd::Panicked(panic) => {
                     let message = panic.message();
                     tracing::error!(name = self.name(), message, "the work of a leader has panicked");
-                    return Err(Error::Panicked { message });
+                    // The last panic may have left what only a restart mends, such as a poisoned mutex.
+                    if is_try_run || shutdown.is_cancelled() || follows_panic && is_short {
+                        return Err(Error::Panicked { message });
+                    }
                 }
                 WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => return Ok(Err(error)),
                 WorkEnd::Finished(Ok(())) if is_try_run => return resigned.map(Ok),
                 WorkEnd::Finished(Ok(())) | WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => {}
             }
 
-            // Pause after a short term, so that work that fails at once does not flood etcd with campaigns.
+            // Pause after a short term or a panic, so that work that fails at once does not flood etcd with campaigns.
             probation = self.preference.next_probation(probation, elected.elapsed());
-            if elected.elapsed() >= ttl {
+            if !is_short {
                 pauses.reset();
+            }
+            if !is_short && !has_panicked {
                 continue;
             }
             tokio::select! {

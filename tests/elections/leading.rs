@@ -7,9 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::common::log::Log;
 use crate::common::{self, DropFlag, TestResult, World, endless, equals, on_etcd, soon};
+use tenure::testing::FakeEtcd;
 use tenure::{Election, Error, Leadership, Loss, Role};
 use tokio::sync::{mpsc, watch};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 async fn heed(term: Arc<Leadership>) {
@@ -107,6 +110,37 @@ async fn work_that_panics_resigns_and_is_an_error_that_says_so() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// Nobody looks at a spawned `run`. If each panic ended one, nobody would lead after a few.
+#[tokio::test(start_paused = true)]
+async fn a_run_survives_panics_unless_the_next_term_panics_soon() -> TestResult {
+    const TTL: Duration = Duration::from_secs(10);
+    let (log, _listening) = Log::of_thread();
+    let election = FakeEtcd::new().session(TTL).await?.election("e");
+    // How long each term lasts, and whether it panics.
+    let script = [(TTL / 10, true), (TTL / 10, false), (TTL / 10, true), (2 * TTL, true), (TTL / 10, true)];
+    let mut terms = script.into_iter().enumerate();
+    let work = |_| {
+        let (term, (length, panics)) = terms.next().expect("the last term has ended the run");
+        async move {
+            sleep(length).await;
+            assert!(!panics, "term {term}");
+        }
+    };
+    let ended = soon("it ends", election.clone().run("", CancellationToken::new(), work)).await;
+    assert!(matches!(&ended, Err(Error::Panicked { message }) if message == "term 4"), "{ended:?}");
+    assert_eq!(log.written().matches("the work of a leader has panicked").count(), 4);
+
+    // There is no next term, and the work may not have saved its state.
+    let shutdown = CancellationToken::new();
+    let work = |_| async {
+        shutdown.cancel();
+        panic!("while saving")
+    };
+    let ended = election.run("", shutdown.clone(), work).await;
+    assert!(matches!(ended, Err(Error::Panicked { .. })), "{ended:?}");
+    Ok(())
 }
 
 /// For an operator who moves the leader away, or a replica that finds itself slow.

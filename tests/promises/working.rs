@@ -287,11 +287,11 @@ fn a_panic_releases_the_hold_and_ends_only_the_work() {
         let held = stage.keys().await;
         stage.order(Order::Panic);
         match stage.call.kind {
-            Kind::Every | Kind::Schedule | Kind::Partitions => {
+            Kind::Every | Kind::Schedule | Kind::Leader | Kind::Partitions => {
                 stage.run(1).await;
                 return assert!(!running.is_finished());
             }
-            Kind::Leader | Kind::TryLeader => {
+            Kind::TryLeader => {
                 let returned = soon("it returns", running).await.unwrap();
                 assert!(matches!(&returned, Err(Error::Panicked { message }) if message == OUTPUT), "{returned:?}");
             }
