@@ -1,6 +1,6 @@
 //! Leading for as long as a service lives.
 
-use std::future::Future;
+use std::future::{Future, pending};
 use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,13 +15,19 @@ use super::{Election, Leadership};
 use crate::backoff;
 use crate::engine::rule::Rule;
 use crate::error::{Error, Loss, Result};
+use crate::guard::requested::RevocationRequested;
 use crate::guard::runner::{Runner, WorkEnd};
 use crate::kind::Kind;
 use crate::lock::name_use::NameUse;
+use crate::printable::printable;
 use crate::telemetry::{log_failure, log_failure_of_work};
 
 /// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
 const LONG_TERM: u32 = 30;
+
+/// A term watches for requests for revocation from this age on. So the watch delays no hand-off, and a short term costs
+/// etcd none.
+const REQUEST_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The call that leads.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,9 +67,10 @@ impl Election {
     ///
     /// For each term, `run` calls `work`, and drives the future that it returns. The term ends in one of these ways:
     ///
-    /// - **At shutdown, if renewals fail, after [`step_down`](Self::step_down), and for a higher
-    ///   [`priority`](Self::priority)**, [`ending`](Leadership::ending) fires. `run` drops the work after the
-    ///   [`grace`](Self::grace) period, and at the deadline at the latest. Then it resigns.
+    /// - **At shutdown, if renewals fail, after [`step_down`](Self::step_down) or
+    ///   [`request_revocation`](Self::request_revocation), and for a higher [`priority`](Self::priority)**,
+    ///   [`ending`](Leadership::ending) fires. `run` drops the work after the [`grace`](Self::grace) period, and at the
+    ///   deadline at the latest. Then it resigns.
     /// - **If the leadership is lost**, `run` drops the work at once.
     /// - **If the work returns**, `run` resigns and campaigns again, behind the other candidates.
     /// - **If the work panics**, `run` logs that, resigns, and campaigns again after a pause. The next term finds your
@@ -343,7 +350,7 @@ impl Election {
         Fut: Future,
     {
         tracing::info!(name = term.name(), token = %term.token(), "elected");
-        self.end_when_outranked(term.clone());
+        self.end_for_others(term.clone());
         let work = async {
             self.shared.begin_term(term);
             work(term.clone()).await
@@ -382,8 +389,8 @@ impl Election {
         }
     }
 
-    /// Starts the task that ends the term for a higher priority. The task ends when `ending` has fired.
-    fn end_when_outranked(&self, term: Arc<Leadership>) {
+    /// Starts the task that ends the term for a higher priority, or on request. The task ends when `ending` has fired.
+    fn end_for_others(&self, term: Arc<Leadership>) {
         let preference = self.preference;
         let queue = self.queue.clone();
         self.queue.session().core().spawn(async move {
@@ -391,7 +398,20 @@ impl Election {
                 biased;
                 () = term.ending.cancelled() => {}
                 () = preference.outranked(&queue, &term) => term.end_for(EndReason::Priority),
+                () = asked_to_step_down(&term) => term.end_for(EndReason::StepDown),
             }
         });
     }
+}
+
+/// Completes when somebody requests the revocation of the term, unless its work listens for that.
+async fn asked_to_step_down(term: &Leadership) {
+    sleep(REQUEST_WATCH_DELAY).await;
+    let request = RevocationRequested::of(term).await;
+    if term.place().status().heeds_requests {
+        return pending().await;
+    }
+    let by = &*printable(request.identity());
+    let why = &*printable(request.reason());
+    tracing::info!(name = term.name(), token = %term.token(), by, why, "asked to step down");
 }

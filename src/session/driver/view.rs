@@ -70,6 +70,8 @@ pub(crate) struct Status {
     pub(crate) sealed: Option<Box<SealedKey>>,
     pub(crate) has_sent_receipt: bool,
     pub(crate) resignation: Resignation,
+    /// Its holder has called `revocation_requested`, and so decides itself what follows a request.
+    pub(crate) heeds_requests: bool,
 }
 
 /// What has gone wrong for a place.

@@ -14,14 +14,14 @@ use crate::token::FencingToken;
 use etcd_client::KeyValue;
 
 /// The part of the session's own keys where requests are stored.
-pub(super) const REQUESTS: &str = "revoke";
+pub(crate) const REQUESTS: &str = "revoke";
 
 /// A request to release a lock: who asks, and why.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Revocation {
-    pub(super) identity: Box<str>,
-    pub(super) reason: Box<str>,
+    pub(crate) identity: Box<str>,
+    pub(crate) reason: Box<str>,
 }
 
 impl Revocation {
@@ -40,10 +40,10 @@ impl Revocation {
 
 /// A request as etcd stores it.
 #[derive(serde::Serialize, serde::Deserialize)]
-pub(super) struct RevocationMessage {
+pub(crate) struct RevocationMessage {
     #[serde(flatten)]
-    pub(super) revocation: Revocation,
-    pub(super) tokens: Vec<i64>,
+    pub(crate) revocation: Revocation,
+    pub(crate) tokens: Vec<i64>,
 }
 
 impl Guard {
@@ -53,7 +53,11 @@ impl Guard {
     /// It also completes for a request that was made before this call. If the hold ends first, it never completes: also
     /// await [`lost`](Self::lost). It makes no request to etcd until it is polled, and then needs one watch and one
     /// read.
+    ///
+    /// Once you have called this in a term of [`Election::run`](crate::Election::run), a request no longer ends that
+    /// term. So the work can save its state first, and has to return by itself.
     pub fn revocation_requested(&self) -> RevocationRequested {
+        self.place().status().heeds_requests = true;
         RevocationRequested::of(self)
     }
 }
