@@ -51,15 +51,14 @@ impl Session {
     ///
     /// The session's namespace is put before the key. Otherwise the key is up to you, and may begin with a slash. Do
     /// not use the part before its last slash as the name of a lock or an election: the key would count as a holder. If
-    /// your process restarts within the TTL, its old key still exists. You then get
-    /// [`Error::KeyTaken`] until the old lease has expired.
+    /// your process restarts within the TTL, its old key still exists. You then get [`Error::KeyTaken`] until the old
+    /// lease has expired.
     ///
     /// # Errors
     ///
     /// - [`Error::KeyTaken`] if the key exists with another lease or without one.
-    /// - [`Error::InvalidName`] if the key is empty, has more than 16,384 bytes, ends with a
-    ///   slash or begins with `~`. Also if it lies directly below a lock, an election or a pool that this session holds
-    ///   or waits for.
+    /// - [`Error::InvalidName`] if the key is empty, has more than 16,384 bytes, ends with a slash or begins with `~`.
+    ///   Also if it lies directly below a lock, an election or a pool that this session holds or waits for.
     /// - [`Error::Closed`] if the session is closed first.
     /// - [`Error::Etcd`] if etcd refuses. An outage of etcd is no error.
     ///
@@ -94,8 +93,8 @@ impl Registration {
     /// # Errors
     ///
     /// Those of [`Session::register`], except `InvalidName`. If the update fails, the old value stays.
-    /// [`Error::Unknown`] if etcd does not answer before the session's
-    /// [deadline](Session::deadline). The session then writes the value as soon as etcd answers again.
+    /// [`Error::Unknown`] if etcd does not answer before the session's [deadline](Session::deadline). The session then
+    /// writes the value as soon as etcd answers again.
     ///
     /// # Cancel safety
     ///
@@ -110,10 +109,9 @@ impl Registration {
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`] if the session is closed first,
-    /// [`Error::Lost`] if the lease ends before etcd answers, and
-    /// [`Error::Etcd`] if etcd refuses for one TTL, for example because of a missing permission.
-    /// The key is then deleted with its lease.
+    /// [`Error::Closed`] if the session is closed first, [`Error::Lost`] if the lease ends before etcd answers, and
+    /// [`Error::Etcd`] if etcd refuses for one TTL, for example because of a missing permission. The key is then
+    /// deleted with its lease.
     ///
     /// # Cancel safety
     ///

@@ -7,7 +7,7 @@ use crate::name::Name;
 use crate::session::core::Core;
 
 impl Core {
-    /// Returns whether `key` lies directly below a name that the session holds, or below the pool of one of its numbers.
+    /// Returns whether `key` lies directly below a name that the session holds, or the pool of one of its numbers.
     pub(crate) fn holds_above(&self, key: &[u8]) -> bool {
         str::from_utf8(prefix_of(key)).is_ok_and(|prefix| self.pools.contains(prefix))
             || self.driver_state().running.as_ref().is_some_and(|running| running.engine.holds_above(key))
