@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use self::state::{DriverState, RunningEngine};
-use self::view::{PlaceOwner, PlaceView, Progress, Status};
+use self::view::{PlaceView, Progress, Status};
 use super::core::Core;
 use super::direct::handover::SealedKey;
 use super::lease::Lease;
@@ -165,12 +165,6 @@ impl Core {
     /// Returns whether a key that etcd has listed is one of the session's that neither waits nor holds any more.
     pub(crate) fn has_left(self: &Arc<Self>, kv: &KeyValue) -> bool {
         self.report(|running| running.lease.id == lease_of(kv) && !running.engine.has_created(kv.key())) == Some(true)
-    }
-
-    /// Returns whether a caller has a valid guard, under which it may be working.
-    pub(super) fn has_hold(&self) -> bool {
-        let is_hold = |place: &Arc<PlaceView>| place.stands() && place.status().owner == PlaceOwner::Caller;
-        self.driver_state().running.as_ref().is_some_and(|running| running.views.values().any(is_hold))
     }
 
     /// Returns a place for the same lock request that an earlier call has just given up.

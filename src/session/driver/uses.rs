@@ -1,12 +1,19 @@
-//! Which queues a session uses. Any other key that it wrote there would stand in the queue, and block it.
+//! What a session holds, and which queues it uses. Any other key that it wrote there would stand in the queue, and block it.
 
 use std::sync::Arc;
 
+use super::view::{PlaceOwner, PlaceView};
 use crate::engine::prefix_of;
 use crate::name::Name;
 use crate::session::core::Core;
 
 impl Core {
+    /// Returns whether a caller has a valid guard, under which it may be working.
+    pub(crate) fn has_hold(&self) -> bool {
+        let is_hold = |place: &Arc<PlaceView>| place.stands() && place.status().owner == PlaceOwner::Caller;
+        self.driver_state().running.as_ref().is_some_and(|running| running.views.values().any(is_hold))
+    }
+
     /// Returns whether `key` lies directly below a name that the session holds, or the pool of one of its numbers.
     pub(crate) fn holds_above(&self, key: &[u8]) -> bool {
         str::from_utf8(prefix_of(key)).is_ok_and(|prefix| self.pools.contains(prefix))
