@@ -50,7 +50,7 @@ pub(crate) mod renewal;
 mod rewind;
 mod session_key;
 #[cfg(all(test, feature = "testing"))]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod watch;
 
 pub use self::builder::SessionBuilder;

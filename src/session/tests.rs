@@ -55,7 +55,7 @@ impl Wake for Panics {
 /// Lets `subscriber` hear this thread. While a process has only one subscriber, `tracing` asks the thread that first
 /// reaches an event whether anybody wants it, and remembers the answer. That may be another test's thread. So this
 /// keeps a second one.
-fn listen(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
+pub(crate) fn listen(subscriber: impl Subscriber + Send + Sync) -> DefaultGuard {
     static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::new()));
     LazyLock::force(&SECOND);
     tracing::subscriber::set_default(subscriber)

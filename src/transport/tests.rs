@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, PutOptions};
 use futures_util::FutureExt as _;
+use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -23,8 +24,9 @@ use crate::client::connect::{Purpose, log_in};
 use crate::client::patience::Patience;
 use crate::client::requests::Connected;
 use crate::clock::Moment;
+use crate::session::tests::listen;
 use crate::testing::Etcd;
-use crate::{Endpoints as _, Session, connect_options};
+use crate::{Endpoints as _, Error, Session, connect_options};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -81,6 +83,61 @@ async fn all_addresses_of_a_name_are_tried() {
     session.close().await.unwrap();
 }
 
+/// Opens a session on `endpoints`, of which each name has all these addresses. Also returns the log.
+async fn open_at(endpoints: &[&str], found: Vec<SocketAddr>) -> (crate::Result<Session>, String) {
+    let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+    let _logging = listen(tracing_subscriber::fmt().with_writer(file).finish());
+    let lookup: Lookup = Arc::new(move |host: String, port| {
+        let literal = host.parse().map(|ip| vec![SocketAddr::new(ip, port)]);
+        std::future::ready(Ok(literal.unwrap_or(found.clone()))).boxed()
+    });
+    let (_, client) = connect(endpoints, lookup).await;
+    let session = Session::builder(client).ttl(LIMIT).patience(LIMIT).open().await;
+    (session, std::fs::read_to_string(path).unwrap())
+}
+
+/// Returns an address at which nobody listens while the caller keeps the socket, or `None` if the machine lacks `ip`.
+fn closed_port(ip: &str) -> Option<(SocketAddr, TcpSocket)> {
+    let at = SocketAddr::new(ip.parse().unwrap(), 0);
+    let socket = if at.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.ok()?;
+    socket.bind(at).ok()?;
+    Some((socket.local_addr().unwrap(), socket))
+}
+
+#[tokio::test]
+async fn a_name_of_separate_etcds_is_refused() {
+    let (one, other) = tokio::try_join!(Etcd::start(), Etcd::start()).unwrap();
+    let (closed, _socket) = closed_port("127.0.0.1").unwrap();
+    let found = [addresses(&one), addresses(&other)].concat();
+    for endpoints in [&["etcd.example:2379"][..], &[&one.endpoints()[0], "etcd.example:2379"]] {
+        let (session, _) = open_at(endpoints, [&found[..], &[closed]].concat()).await;
+        let Err(Error::InvalidOption { reason, .. }) = session else { panic!("{session:?}") };
+        assert!(found.iter().all(|at| reason.contains(&at.to_string())), "{reason}");
+    }
+}
+
+/// `localhost` has an address in each family, and etcd usually listens at one.
+#[tokio::test]
+async fn another_address_without_an_answer_gets_a_warning_only_in_the_same_family() {
+    let etcd = Etcd::start().await.unwrap();
+    for (closed, _socket) in ["127.0.0.1", "::1"].into_iter().filter_map(closed_port) {
+        let (session, log) = open_at(&["etcd.example:2379"], [addresses(&etcd), vec![closed]].concat()).await;
+        assert_eq!(log.contains("etcd has only one member"), closed.is_ipv4(), "{closed}: {log}");
+        session.unwrap().close().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_name_of_a_cluster_is_asked_nothing() {
+    let etcd = Etcd::cluster(3).await.unwrap();
+    let (session, log) = open_at(&["etcd.example:2379"], addresses(&etcd)).await;
+    assert!(!log.contains("etcd has only one member"), "{log}");
+    for member in 0..3 {
+        assert_eq!(etcd.metric(member, "grpc_server_started_total", "LeaseTimeToLive").await.unwrap_or(0.0), 0.0);
+    }
+    session.unwrap().close().await.unwrap();
+}
+
 /// The pod of one member is pending, and the name server is slow with that of another.
 #[tokio::test]
 async fn names_without_an_address_harm_nothing() {
@@ -114,7 +171,7 @@ async fn names_without_an_address_harm_nothing() {
 /// Returns an address that drops new connections while the caller keeps the second value: its backlog is full.
 #[cfg(target_os = "linux")]
 async fn vanished_host() -> (SocketAddr, impl Sized) {
-    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let vanished = socket.local_addr().unwrap();
     let listener = socket.listen(0).unwrap();
@@ -204,11 +261,11 @@ async fn earlier_addresses_are_used_with_proof_while_a_name_cannot_be_resolved()
 
 #[tokio::test]
 async fn a_missing_port_is_named_if_nobody_answers() {
-    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    let closed = TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let at = closed.local_addr().unwrap();
     let (_, client) = connect(&["etcd.example"], Arc::new(move |_, _| std::future::ready(Ok(vec![at])).boxed())).await;
-    let said = crate::Error::from(client.kv_client().get("key", None).await.unwrap_err()).to_string();
+    let said = Error::from(client.kv_client().get("key", None).await.unwrap_err()).to_string();
     assert!(said.ends_with("; the endpoint names no port: etcd usually listens on 2379"), "{said}");
 }
 

@@ -136,8 +136,8 @@ pub(super) fn way_is_back() {
 pub(super) fn lone_member(member: &str) {
     tracing::warn!(
         member,
-        "etcd has only one member, but there are several endpoints. If they lead to separate clusters, a lock can have a \
-         holder in each"
+        "etcd has only one member, but there are several endpoints or addresses. If they lead to separate clusters, a \
+         lock can have a holder in each"
     );
 }
 

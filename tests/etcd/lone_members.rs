@@ -15,8 +15,8 @@ use crate::common::port::Port;
 use crate::common::proxy::Mode;
 use crate::common::{LIMIT, LONG, TestResult, World, enable_auth, on, on_etcd, opened, soon, until};
 
-pub(super) const WARNING: &str = "etcd has only one member, but there are several endpoints. If they lead to \
-                                  separate clusters, a lock can have a holder in each";
+pub(super) const WARNING: &str = "etcd has only one member, but there are several endpoints or addresses. If they \
+                                  lead to separate clusters, a lock can have a holder in each";
 
 /// Runs `connect`, and returns its session when that has read the list of members from one of the `servers`.
 async fn after_list(servers: &[String], connect: impl Future<Output = TestResult<Session>>) -> TestResult<Session> {

@@ -6,7 +6,9 @@
 //!    request.
 //! 3. The proof is that another endpoint does not know the lease, and that the member afterwards still does. A lease
 //!    that has ended is unknown everywhere. No error proves anything.
+//! 4. One name can stand for several etcds. So the [`siblings`] of the member's address count like endpoints.
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -35,12 +37,14 @@ enum LeaseAnswer {
 }
 
 impl Route {
-    /// Fails, and says why, if `link` has just granted `lease`, and another endpoint is a separate etcd. Without an
-    /// answer by `until`, it only warns.
+    /// Fails, and says why, if `link` has just granted `lease`, and another endpoint or address is a separate etcd.
+    /// Without an answer by `until`, it only warns.
     pub(crate) async fn check_one_cluster(&self, link: &Link, lease: i64, until: Instant) -> Result<(), String> {
         let header = link.health.last_write();
         let is_sole_founder = !founders(header.cluster_id, &[header.member_id]).is_empty();
-        if self.given.endpoints().len() == 1 || !is_sole_founder {
+        let has_siblings = !siblings(link.at, self.names.last_addresses(&link.endpoint)).is_empty();
+        let has_others = has_siblings || self.given.endpoints().len() > 1;
+        if !has_others || !is_sole_founder {
             return Ok(());
         }
         let until = until.min(Instant::now() + COMPARISON_TIMEOUT);
@@ -61,13 +65,11 @@ impl Route {
         }
     }
 
-    /// Warns once that the endpoints may lead to separate etcds, if there are several.
+    /// Warns once that the endpoints may lead to separate etcds.
     pub(super) fn warn_of_lone_member(&self, link: &Link) {
-        if self.given.endpoints().len() > 1 {
-            let has_warned = self.has_warned_of_lone_member.swap(true, Ordering::Relaxed);
-            if !has_warned {
-                warnings::lone_member(&self.names.of_link(link));
-            }
+        let has_warned = self.has_warned_of_lone_member.swap(true, Ordering::Relaxed);
+        if !has_warned {
+            warnings::lone_member(&self.names.of_link(link));
         }
     }
 
@@ -76,19 +78,14 @@ impl Route {
         let Some(valid) = self.settings.last() else { return LeaseAnswer::Nothing };
         let endpoints = self.settings.endpoints(&self.given.endpoints(), &valid);
         let ask = |endpoint| self.ask_endpoint(endpoint, &valid.options, link, lease);
-        let mut answers: FuturesUnordered<_> = endpoints.iter().map(ask).collect();
-        let mut all = LeaseAnswer::Known;
-        while let Some(answer) = answers.next().await {
-            match answer {
-                LeaseAnswer::Known => {}
-                LeaseAnswer::Unknown(_) if still_knows(link, lease).await => return answer,
-                LeaseAnswer::Unknown(_) | LeaseAnswer::Nothing => all = LeaseAnswer::Nothing,
-            }
+        match answer_of_all(endpoints.iter().map(ask).collect()).await {
+            LeaseAnswer::Unknown(_) if !still_knows(link, lease).await => LeaseAnswer::Nothing,
+            answer => answer,
         }
-        all
     }
 
-    /// Returns the first answer of any address of `endpoint`. If one of them is that of `link`, it asks nobody.
+    /// Returns the first answer of any address of `endpoint`. If one of them is that of `link`, it asks all its
+    /// siblings instead.
     async fn ask_endpoint(
         &self,
         endpoint: &Endpoint,
@@ -99,23 +96,48 @@ impl Route {
         let Ok(Outcome::New(addresses)) = self.names.resolve(endpoint.uri(), Earlier::Usable).await else {
             return LeaseAnswer::Nothing;
         };
-        if addresses.contains(&link.at) {
-            return LeaseAnswer::Known;
-        }
         let ask = async |at| {
             // With facts of its own: what another etcd answers says nothing of the session's way.
-            let other = Link::connect(at, endpoint, LinkLimits::of(options), &Default::default()).await.ok()?;
-            let is_known = knows(&other, options, lease).await.ok()?;
-            Some(if is_known { LeaseAnswer::Known } else { LeaseAnswer::Unknown(self.names.of_link(&other)) })
+            let Ok(other) = Link::connect(at, endpoint, LinkLimits::of(options), &Default::default()).await else {
+                return LeaseAnswer::Nothing;
+            };
+            match knows(&other, options, lease).await {
+                Ok(true) => LeaseAnswer::Known,
+                Ok(false) => LeaseAnswer::Unknown(self.names.of_link(&other)),
+                Err(_) => LeaseAnswer::Nothing,
+            }
         };
+        if addresses.contains(&link.at) {
+            return answer_of_all(siblings(link.at, addresses).into_iter().map(ask).collect()).await;
+        }
         let mut answers: FuturesUnordered<_> = addresses.into_iter().map(ask).collect();
         while let Some(answer) = answers.next().await {
-            if let Some(answer) = answer {
+            if !matches!(answer, LeaseAnswer::Nothing) {
                 return answer;
             }
         }
         LeaseAnswer::Nothing
     }
+}
+
+/// Returns the other `addresses` of a name that can lead to other etcds than `at`. Those of another IP family usually
+/// belong to the same machine, as with `localhost`.
+fn siblings(at: SocketAddr, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    addresses.retain(|other| *other != at && other.is_ipv4() == at.is_ipv4());
+    addresses
+}
+
+/// Returns the first `Unknown`, without waiting for the other `answers`. Returns `Known` only if all say so.
+async fn answer_of_all(mut answers: FuturesUnordered<impl Future<Output = LeaseAnswer>>) -> LeaseAnswer {
+    let mut all = LeaseAnswer::Known;
+    while let Some(answer) = answers.next().await {
+        match answer {
+            LeaseAnswer::Known => {}
+            LeaseAnswer::Unknown(_) => return answer,
+            LeaseAnswer::Nothing => all = answer,
+        }
+    }
+    all
 }
 
 /// Logs in only if etcd tells nothing without.

@@ -79,6 +79,12 @@ impl Names {
         matches!(self.resolve(&url, Earlier::Usable).await, Ok(Outcome::New(found) | Outcome::Earlier(found, _)) if found.contains(&at))
     }
 
+    /// Returns the addresses that the host of an endpoint had at its last look-up.
+    pub(super) fn last_addresses(&self, endpoint: &Uri) -> Vec<SocketAddr> {
+        let (host, port) = host_and_port(endpoint);
+        self.addresses(&host, port).last().unwrap_or_default()
+    }
+
     /// Masks the host of `endpoint` in the error of a certificate that is for another name.
     pub(crate) fn mask(&self, status: Status, endpoint: &Uri) -> Status {
         let (host, _) = host_and_port(endpoint);

@@ -55,7 +55,7 @@ impl Route {
         while !link.health.is_over() {
             sleep(delay).await;
             if let Ok(list) = link.member_list().await {
-                if is_lone(&list) {
+                if is_lone(&list) && self.given.endpoints().len() > 1 {
                     self.warn_of_lone_member(link);
                 }
                 self.members.learn(&list, link, &self.names).await;
