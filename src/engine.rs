@@ -14,6 +14,7 @@
 //! | `queue/learn.rs`, [`line`](mod@line) | What do replies and events prove? |
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
+//! | `queue/poll.rs` | What is read while no watch starts? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
 //! | `queue/retry.rs`, [`retry_tokens`], [`latency`] | When is a request hedged or retried? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
@@ -162,6 +163,9 @@ impl Engine {
                 for (key, at) in deleted {
                     self.missing(key, at - 1, *at);
                 }
+            }
+            Notice::Unwatched { key } => {
+                self.report(key, |queue, _| queue.unwatched(key));
             }
             Notice::Denied { key, reason } => {
                 self.report(key, |queue, context| queue.denied(context, key, reason));

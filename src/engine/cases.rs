@@ -3,6 +3,7 @@
 
 mod crowds;
 mod hedges;
+mod polls;
 mod rewrites;
 mod tries;
 

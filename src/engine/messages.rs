@@ -92,6 +92,8 @@ pub(crate) enum Notice {
     Covered { key: Key, from: Revision, deleted: Option<Revision> },
     /// Keys were written or deleted. All deletions of one revision come together. Newer keys of their names may exist.
     Changed { deleted: Vec<(Key, Revision)> },
+    /// The watch has not started for a while. Only a read can tell what has happened.
+    Unwatched { key: Key },
     /// etcd refuses the watch for good.
     Denied { key: Key, reason: Arc<str> },
     /// The holder of the key has proved its release. The key will be deleted later.

@@ -9,6 +9,7 @@ mod learn;
 mod leave;
 mod long;
 mod order;
+mod poll;
 mod retry;
 mod wait;
 
@@ -187,6 +188,8 @@ struct Waits {
     /// The key whose owner was asked for its receipt.
     asked: Option<(Key, Revision)>,
     read: Option<PendingRead>,
+    /// The keys that the present [`poll`] has not asked for yet.
+    to_poll: Vec<Key>,
     /// Lists in a row that have left the question open.
     inconclusive_lists: u32,
     /// The last part of a long queue that was listed.
@@ -304,6 +307,7 @@ impl Queue {
         self.send_deletions(context);
         self.serve_waiters(context);
         self.watch_own_keys(context);
+        self.send_poll(context);
         self.send_steps(context);
         self.send_hedges(context);
         self.line.forget_deletions(self.requests.keys().next().copied().unwrap_or(RequestId::MAX));
@@ -449,6 +453,11 @@ impl Queue {
     /// Returns the oldest place that waits, with the create revision of its key.
     fn first(&self) -> Option<(Revision, PlaceId)> {
         self.waits.places.first().copied()
+    }
+
+    /// Returns the place in whose name the queue reads.
+    fn reader(&self) -> Option<PlaceId> {
+        self.first().map(|(_, id)| id).or(self.places.keys().next().copied())
     }
 
     /// Moves a place to a later stage.

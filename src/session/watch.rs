@@ -5,8 +5,10 @@
 //! 2. If a watch breaks, it starts again at the present revision, and its watchers hear that.
 //! 3. Watchers of the same key share one watch. The watch stays open for a while after the last of them, so a session
 //!    that takes the same lock again and again finds it open. No watcher is called while the state is locked.
+//! 4. While no watch starts, [`poll`] tells the watchers when to read.
 
 pub(crate) mod list;
+mod poll;
 pub(super) mod stream;
 #[cfg(test)]
 mod tests;
@@ -201,6 +203,11 @@ impl Watches {
             .any(|(key, watch)| watch.scope == Scope::Key && !watch.watchers.is_empty() && !is_session_key(key))
     }
 
+    /// Returns whether any watch has started on the present stream.
+    fn has_started(&self) -> bool {
+        self.lock().watches.values().any(|watch| watch.from.is_some())
+    }
+
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.
     pub(crate) fn next_tidy(&self, now: Instant) -> Option<Instant> {
         self.lock().idle.front().map(|(since, _)| *since + IDLE_WATCH_TIMEOUT).filter(|at| *at > now)
@@ -260,6 +267,14 @@ impl Watches {
     /// etcd refuses a watch for good.
     pub(crate) fn denied(&self, id: i64, reason: &str) {
         self.tell(id, |key, _| Notice::Denied { key: key.clone(), reason: reason.into() });
+    }
+
+    /// No watch has started for a while.
+    pub(crate) fn tell_unwatched(&self) {
+        let ids: Vec<i64> = self.lock().ids.keys().copied().collect();
+        for id in ids {
+            self.tell(id, |key, _| Notice::Unwatched { key: key.clone() });
+        }
     }
 
     /// Updates a watch, unless it was closed, and calls its watchers.

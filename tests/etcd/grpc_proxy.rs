@@ -3,13 +3,15 @@
 
 use std::time::Duration;
 
-use crate::common::grpc_proxy::GrpcProxy;
+use crate::common::grpc_proxy::{GrpcProxy, NO_PASSWORDS};
 use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
-use crate::common::{IfFree as _, LONG, TestResult, World, on_etcd, soon, until, waits};
-use tenure::etcd_client::{Client, WatchOptions};
+use crate::common::{
+    IfFree as _, LONG, TestResult, World, enable_auth, equals, holds, on_etcd, opened, skip, soon, until, waits,
+};
+use tenure::etcd_client::{Client, Permission, WatchOptions};
 use tenure::testing::Etcd;
-use tenure::{Loss, Observation, Session, SessionBuilder};
+use tenure::{Loss, Observation, Session, SessionBuilder, connect_options};
 use tokio_stream::StreamExt;
 
 async fn start(world: &World) -> TestResult<GrpcProxy> {
@@ -17,7 +19,7 @@ async fn start(world: &World) -> TestResult<GrpcProxy> {
 }
 
 async fn session(proxy: &GrpcProxy, ttl: Duration) -> TestResult<Session> {
-    let client = Client::connect([&proxy.endpoint], Some(tenure::connect_options())).await?;
+    let client = Client::connect([&proxy.endpoint], Some(connect_options())).await?;
     Ok(Session::builder(client).ttl(ttl).open().await?)
 }
 
@@ -169,6 +171,48 @@ async fn waiting_goes_on_after_a_shared_watch_was_cancelled() -> TestResult {
     Ok(())
 }
 
+/// The newcomer has seen no cancellation. It knows the proxy by the ids of its watches.
+#[tokio::test]
+async fn a_newcomer_joins_no_watch_that_was_cancelled() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    let proxy = start(&world).await?;
+    let direct = world.builder().ttl(LONG).open().await?;
+    let mut client = Client::connect([&proxy.endpoint], None).await?;
+    let guard = direct.mutex("name").lock().await?;
+    let mut kept = client.watch(guard.key(), None).await?;
+    soon("it is created", kept.message()).await?;
+    for _ in 0..3 {
+        world.client().put("elsewhere", "", None).await?;
+    }
+    world.client().compact(world.revision().await, None).await?;
+    world.etcd.kill(0)?;
+    world.etcd.restart(0).await?;
+    assert!(soon("it is cancelled", kept.message()).await?.is_some_and(|reply| reply.canceled()));
+
+    let newcomer = opened(|| Session::builder(client.clone()).ttl(10 * LONG)).await?;
+    let mut ticket = newcomer.mutex("name").enqueue().await?;
+    // The release has to come after the reads that close the gaps of new watches, which would show it.
+    let _member = soon("etcd is back", direct.group("later").join("")).await?;
+    soon("its watches have begun", newcomer.group("later").wait_for(1)).await?;
+    world.quiet_requests().await;
+    guard.unlock().await?;
+    Ok(holds(&mut ticket).await?.unlock().await?)
+}
+
+/// An unshared range would need more than the permission for that key.
+#[tokio::test]
+async fn without_the_proxy_a_role_for_one_key_can_watch_it() -> TestResult {
+    let world = World::start().await?;
+    enable_auth(&world).await?;
+    let endpoints = world.etcd.endpoints();
+    let mut root = Client::connect(&endpoints, Some(connect_options().with_user("root", "root"))).await?;
+    root.role_grant_permission("role", Permission::read_write("single")).await?;
+    let builder = || SessionBuilder::connect_with(&endpoints, connect_options().with_user("user", "user")).ttl(LONG);
+    let _registration = opened(builder).await?.register("single", "").await?;
+    equals("watches", 2.0, async || world.watches().await).await;
+    Ok(())
+}
+
 /// If the proxy gets no answer to its own renewal for 6 s, it answers with the seconds that remain. After a restart of
 /// the proxy, that is the first reply of a stream.
 #[tokio::test]
@@ -199,4 +243,31 @@ async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult
     let log = String::from_utf8(log.0.lock().unwrap().clone())?;
     assert_eq!(log.matches("does not renew the lease (etcd's grpc-proxy").count(), sessions.len(), "{log}");
     Ok(())
+}
+
+/// The proxy of etcd 3.4.23 renews leases with a password. After a restart of etcd, it opens no watch.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_waiter_with_a_password_gets_its_turn_after_a_restart() -> TestResult {
+    let world = World::on(Etcd::start().await?).await?;
+    if world.client().status().await?.version() != "3.4.23" {
+        skip(NO_PASSWORDS);
+        return Ok(());
+    }
+    enable_auth(&world).await?;
+    let proxy = start(&world).await?;
+    let open = async |endpoint: &str, ttl| {
+        opened(|| SessionBuilder::connect_with(endpoint, connect_options().with_user("user", "user")).ttl(ttl)).await
+    };
+    let direct = open(&world.etcd.endpoints()[0], LONG).await?;
+    let proxied = open(&proxy.endpoint, Duration::from_secs(10)).await?;
+    let guard = direct.mutex("ours/name").lock().await?;
+    let mut ticket = proxied.mutex("ours/name").enqueue().await?;
+    world.quiet_requests().await;
+    world.etcd.kill(0)?;
+    world.etcd.restart(0).await?;
+    let deadline = proxied.deadline();
+    until("a lease outlives the restart", async || deadline.has_passed()).await;
+    guard.unlock().await?;
+    Ok(holds(&mut ticket).await?.unlock().await?)
 }

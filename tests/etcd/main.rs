@@ -23,3 +23,4 @@ mod secure;
 mod settings;
 mod testing;
 mod unreachable;
+mod unwatched;

@@ -51,6 +51,11 @@ impl Multiplex {
         self.creating.len() + self.cancelling.len() < self.ids.unanswered()
     }
 
+    /// Returns whether the server gives ids of its own, as `grpc-proxy` does. The first watch that it creates shows that.
+    pub(crate) fn has_given_ids(&self) -> bool {
+        matches!(self.ids, Ids::Given(..))
+    }
+
     pub(crate) async fn create(&mut self, id: i64, key: Vec<u8>, options: WatchOptions) -> Result<(), Error> {
         self.creating.push_back(id);
         self.sender.watch(key, Some(options.with_watch_id(id))).await

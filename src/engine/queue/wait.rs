@@ -307,7 +307,7 @@ impl Queue {
 
     /// Sees to it that every place that is not young hears if somebody deletes its key.
     pub(super) fn watch_own_keys(&mut self, context: &mut Context) {
-        let Some(id) = self.first().map(|(_, id)| id).or(self.places.keys().next().copied()) else {
+        let Some(id) = self.reader() else {
             self.waits.unwatched = PerLane::default();
             return;
         };

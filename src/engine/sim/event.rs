@@ -45,6 +45,8 @@ pub(in crate::engine) enum Event {
     Tidy(usize),
     Receipt(usize),
     Break(usize),
+    /// Its stream has been broken for a while.
+    Poll(usize),
     /// It takes the next step from a dead stream to a checked history.
     Mend(usize),
     /// It finds that its lease has ended, or gets a new one.
@@ -103,6 +105,10 @@ impl World {
                 self.report(s, |engine| engine.hear(&Notice::Receipt { key, created }));
             }
             Event::Break(s) => self.sessions[s].stream.state = StreamState::Dead,
+            Event::Poll(s) => {
+                self.sessions[s].stream.poll()?;
+                self.pass_notices(s);
+            }
             Event::Mend(s) => self.mend(s),
             Event::Renew(s) if self.sessions[s].engine.is_none() => self.grant_lease(s),
             Event::Renew(s) => self.living_lease(s).is_none().then(|| self.lose_lease(s))?,

@@ -120,6 +120,9 @@ impl World {
             if session.stream.state != StreamState::Open {
                 events.push(Event::Mend(s));
             }
+            if session.stream.state == StreamState::Broken {
+                events.push(Event::Poll(s));
+            }
             if self.living_lease(s).is_none() {
                 events.push(Event::Renew(s));
             }

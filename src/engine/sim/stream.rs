@@ -133,6 +133,10 @@ impl SimStream {
         self.registry.broken();
     }
 
+    pub(super) fn poll(&self) -> Option<()> {
+        (self.state == StreamState::Broken).then(|| self.registry.tell_unwatched())
+    }
+
     pub(super) fn reopen(&mut self) {
         self.state = StreamState::Reopened;
         self.send(self.begun);

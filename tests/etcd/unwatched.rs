@@ -1,0 +1,137 @@
+//! While a proxy passes everything on but watches, a session reads what it would watch.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use tenure::etcd_client::Client;
+use tenure::{Loss, Session, SessionBuilder};
+use tokio::time::Instant;
+
+use crate::common::mesh::{Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
+use crate::common::{TestResult, World, holds, opened, soon, until};
+
+const TTL: Duration = Duration::from_secs(3);
+
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+async fn start() -> TestResult<(World, Mesh)> {
+    let world = World::start().await?;
+    let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    Ok((world, mesh))
+}
+
+async fn connect(mesh: &Mesh) -> TestResult<Session> {
+    Ok(opened(|| SessionBuilder::connect(&mesh.endpoint).ttl(TTL)).await?)
+}
+
+async fn on_own_client(mesh: &Mesh) -> TestResult<Session> {
+    let client = Client::connect([&mesh.endpoint], Some(tenure::connect_options())).await?;
+    Ok(opened(|| Session::builder(client.clone()).ttl(TTL)).await?)
+}
+
+fn refuse_watches(mesh: &Mesh) {
+    mesh.follow(|path| (path == WATCH).then_some((Says::Page(503), Fate::Dropped)));
+}
+
+/// Counts the requests with this path from now on.
+fn count(mesh: &Mesh, counted: &'static str) -> Arc<AtomicUsize> {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = requests.clone();
+    mesh.follow_unless_health_check(move |path| {
+        counter.fetch_add(usize::from(path == counted), SeqCst);
+        None
+    });
+    requests
+}
+
+/// Each session waits for a lock, a term and a member.
+async fn waiters_get_their_turn(fail: impl Fn(&Mesh)) -> TestResult {
+    let (world, mesh) = start().await?;
+    fail(&mesh);
+    let direct = world.session().await?;
+    let wait = async |session: Session, name: &str| -> TestResult {
+        let (lock, office, group) = (format!("{name}/lock"), format!("{name}/office"), format!("{name}/group"));
+        let (guard, term) = (direct.mutex(&lock).lock().await?, direct.election(&office).campaign("").await?);
+        let mut ticket = session.mutex(&lock).enqueue().await?;
+        let mut candidate = session.election(&office).enqueue("").await?;
+        let _member = direct.group(&group).join("").await?;
+        guard.unlock().await?;
+        term.resign().await?;
+        let group = session.group(&group);
+        let all = async { tokio::try_join!(ticket.granted(), candidate.granted(), group.wait_for(1)) };
+        let _held = soon("all waits end", all).await?;
+        Ok(session.close().await?)
+    };
+    tokio::try_join!(wait(connect(&mesh).await?, "built-in"), wait(on_own_client(&mesh).await?, "own"))?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn waiters_get_their_turn_while_watches_are_refused() -> TestResult {
+    waiters_get_their_turn(refuse_watches).await
+}
+
+#[tokio::test]
+async fn waiters_get_their_turn_while_watches_get_no_answer() -> TestResult {
+    waiters_get_their_turn(|mesh| mesh.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::Silence }))
+        .await
+}
+
+#[tokio::test]
+async fn a_holder_learns_that_its_key_was_deleted() -> TestResult {
+    let (world, mesh) = start().await?;
+    refuse_watches(&mesh);
+    let guard = connect(&mesh).await?.mutex("name").lock().await?;
+    world.client().delete(guard.key(), None).await?;
+    assert_eq!(soon("the loss", guard.lost()).await, Loss::Deleted);
+    Ok(())
+}
+
+/// After a break, a ticket holds only when a read has shown its key again.
+#[tokio::test]
+async fn a_ticket_whose_turn_came_before_the_break_is_granted() -> TestResult {
+    let (world, mesh) = start().await?;
+    let session = on_own_client(&mesh).await?;
+    let mut ticket = session.mutex("name").enqueue().await?;
+    until("its key is watched", async || world.watches().await >= 2.0).await;
+    let streams = count(&mesh, WATCH);
+    mesh.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::TimedOut });
+    until("the session knows of the break", async || streams.load(SeqCst) > 0).await;
+    holds(&mut ticket).await?.unlock().await?;
+    Ok(session.close().await?)
+}
+
+/// Returns how often a session reads for a waiter while these `kinds` fail: until it has read `enough` times, or the
+/// time is over. Also returns how long that took.
+async fn reads(kinds: &[Requests], enough: usize, limit: Duration) -> TestResult<(usize, Duration)> {
+    let (world, mesh) = start().await?;
+    let _guard = world.session().await?.mutex("name").lock().await?;
+    let session = connect(&mesh).await?;
+    let _ticket = session.mutex("name").enqueue().await?;
+    world.settled_requests(5.0).await;
+    let streams = count(&mesh, WATCH);
+    mesh.suffer(Sickness { kinds: kinds.to_vec(), symptom: Symptom::TimedOut });
+    until("the session knows of the break", async || kinds.is_empty() || streams.load(SeqCst) > 0).await;
+    // The list after a break is no transaction.
+    let (reads, begun) = (count(&mesh, TXN), Instant::now());
+    until("it reads, or the time is over", async || reads.load(SeqCst) >= enough || begun.elapsed() > limit).await;
+    Ok((reads.load(SeqCst), begun.elapsed()))
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_queue_is_read_once_per_ttl() -> TestResult {
+    let (reads, took) = reads(&[Requests::Watches], 3, 10 * TTL).await?;
+    assert!(reads == 3 && took > 2 * TTL, "{reads} reads in {took:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn nothing_is_read_while_watches_work_or_renewals_fail_too() -> TestResult {
+    // With a new lease, the waiter would queue again.
+    let failing = [Requests::Watches, Requests::Renewals, Requests::Grants];
+    let (well, away) = tokio::try_join!(reads(&[], 1, TTL * 3 / 2), reads(&failing, 1, TTL * 3 / 2))?;
+    assert_eq!((well.0, away.0), (0, 0));
+    Ok(())
+}
