@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use tenure::etcd_client::Client;
-use tenure::{Loss, Session, SessionBuilder};
+use tenure::{Guard, Loss, Session, SessionBuilder, Ticket};
 use tokio::time::Instant;
 
 use crate::common::mesh::{Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
@@ -34,6 +34,11 @@ fn refuse_watches(mesh: &Mesh) {
     mesh.follow(|path| (path == WATCH).then_some((Says::Page(503), Fate::Dropped)));
 }
 
+/// Also ends the streams that are open.
+fn time_out(mesh: &Mesh, kinds: &[Requests]) {
+    mesh.suffer(Sickness { kinds: kinds.to_vec(), symptom: Symptom::TimedOut });
+}
+
 /// Counts the requests with this path from now on.
 fn count(mesh: &Mesh, counted: &'static str) -> Arc<AtomicUsize> {
     let requests = Arc::new(AtomicUsize::new(0));
@@ -50,7 +55,7 @@ async fn waiters_get_their_turn(fail: impl Fn(&Mesh)) -> TestResult {
     let (world, mesh) = start().await?;
     fail(&mesh);
     let direct = world.session().await?;
-    let wait = async |session: Session, name: &str| -> TestResult {
+    let waits = async |session: Session, name: &str| -> TestResult {
         let (lock, office, group) = (format!("{name}/lock"), format!("{name}/office"), format!("{name}/group"));
         let (guard, term) = (direct.mutex(&lock).lock().await?, direct.election(&office).campaign("").await?);
         let mut ticket = session.mutex(&lock).enqueue().await?;
@@ -63,7 +68,7 @@ async fn waiters_get_their_turn(fail: impl Fn(&Mesh)) -> TestResult {
         let _held = soon("all waits end", all).await?;
         Ok(session.close().await?)
     };
-    tokio::try_join!(wait(connect(&mesh).await?, "built-in"), wait(on_own_client(&mesh).await?, "own"))?;
+    tokio::try_join!(waits(connect(&mesh).await?, "built-in"), waits(on_own_client(&mesh).await?, "own"))?;
     Ok(())
 }
 
@@ -96,42 +101,55 @@ async fn a_ticket_whose_turn_came_before_the_break_is_granted() -> TestResult {
     let mut ticket = session.mutex("name").enqueue().await?;
     until("its key is watched", async || world.watches().await >= 2.0).await;
     let streams = count(&mesh, WATCH);
-    mesh.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::TimedOut });
+    time_out(&mesh, &[Requests::Watches]);
     until("the session knows of the break", async || streams.load(SeqCst) > 0).await;
     holds(&mut ticket).await?.unlock().await?;
     Ok(session.close().await?)
 }
 
-/// Returns how often a session reads for a waiter while these `kinds` fail: until it has read `enough` times, or the
-/// time is over. Also returns how long that took.
-async fn reads(kinds: &[Requests], enough: usize, limit: Duration) -> TestResult<(usize, Duration)> {
-    let (world, mesh) = start().await?;
-    let _guard = world.session().await?.mutex("name").lock().await?;
-    let session = connect(&mesh).await?;
-    let _ticket = session.mutex("name").enqueue().await?;
+/// Lets `session` wait for a lock, until it has nothing more to ask.
+async fn queue(world: &World, session: &Session) -> TestResult<(Guard, Ticket)> {
+    let guard = world.session().await?.mutex("name").lock().await?;
+    let ticket = session.mutex("name").enqueue().await?;
     world.settled_requests(5.0).await;
-    let streams = count(&mesh, WATCH);
-    mesh.suffer(Sickness { kinds: kinds.to_vec(), symptom: Symptom::TimedOut });
-    until("the session knows of the break", async || kinds.is_empty() || streams.load(SeqCst) > 0).await;
-    // The list after a break is no transaction.
-    let (reads, begun) = (count(&mesh, TXN), Instant::now());
-    until("it reads, or the time is over", async || reads.load(SeqCst) >= enough || begun.elapsed() > limit).await;
-    Ok((reads.load(SeqCst), begun.elapsed()))
+    Ok((guard, ticket))
+}
+
+async fn renewal(session: &Session) {
+    let deadline = session.deadline();
+    until("a renewal", async || session.deadline() != deadline).await;
 }
 
 #[tokio::test]
-#[ignore = "long"]
-async fn a_queue_is_read_once_per_ttl() -> TestResult {
-    let (reads, took) = reads(&[Requests::Watches], 3, 10 * TTL).await?;
-    assert!(reads == 3 && took > 2 * TTL, "{reads} reads in {took:?}");
+async fn nothing_is_read_while_watches_work() -> TestResult {
+    let (world, mesh) = start().await?;
+    let session = connect(&mesh).await?;
+    let _queue = queue(&world, &session).await?;
+    let (reads, begun) = (count(&mesh, TXN), Instant::now());
+    until("a read would be due", async || begun.elapsed() > TTL * 7 / 6).await;
+    assert_eq!(reads.load(SeqCst), 0);
     Ok(())
 }
 
 #[tokio::test]
-async fn nothing_is_read_while_watches_work_or_renewals_fail_too() -> TestResult {
+#[ignore = "long"]
+async fn a_queue_is_read_once_per_ttl_until_renewals_fail_too() -> TestResult {
+    let (world, mesh) = start().await?;
+    let session = connect(&mesh).await?;
+    let _queue = queue(&world, &session).await?;
+    // The list after the break is no transaction.
+    let (reads, begun) = (count(&mesh, TXN), Instant::now());
+    time_out(&mesh, &[Requests::Watches]);
+    until("it has read three times", async || reads.load(SeqCst) >= 3).await;
+    assert!(begun.elapsed() > 2 * TTL, "{:?}", begun.elapsed());
+
+    // So the lease outlives the time of the next read.
+    renewal(&session).await;
+    renewal(&session).await;
     // With a new lease, the waiter would queue again.
-    let failing = [Requests::Watches, Requests::Renewals, Requests::Grants];
-    let (well, away) = tokio::try_join!(reads(&[], 1, TTL * 3 / 2), reads(&failing, 1, TTL * 3 / 2))?;
-    assert_eq!((well.0, away.0), (0, 0));
+    time_out(&mesh, &[Requests::Watches, Requests::Renewals, Requests::Grants]);
+    let deadline = session.deadline();
+    until("the lease is over", async || deadline.has_passed()).await;
+    assert_eq!(reads.load(SeqCst), 3);
     Ok(())
 }
