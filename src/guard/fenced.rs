@@ -3,7 +3,7 @@
 use super::Guard;
 use crate::engine::prefix_of;
 use crate::error::{Error, Result};
-use etcd_client::proto::{PbPutRequest, PbTxnOpRequest, PbTxnRequest};
+use etcd_client::proto::{PbTxnOpRequest, PbTxnRequest};
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tonic::Code;
 
@@ -53,13 +53,17 @@ fn refuse_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) -> Result<()> {
     for operation in txn.success.iter().chain(&txn.failure) {
         match &operation.request {
             Some(PbTxnOpRequest::RequestTxn(nested)) => refuse_puts_into_queues(guards, nested)?,
-            Some(PbTxnOpRequest::RequestPut(put)) if blocks(guards, put) => {
-                let reason = format!(
-                    "the key {:?} lies directly below a lock, an election or a pool that this session holds, and would \
-                     block it: keep the data under another prefix",
-                    String::from_utf8_lossy(&put.key),
-                );
-                return Err(Error::InvalidOption { option: "txn", reason });
+            Some(PbTxnOpRequest::RequestPut(put)) if lies_in_held_queue(guards, &put.key) => {
+                // A put to the key of a hold adds nothing to its queue, unless it takes the key off its lease.
+                let has_lease = put.lease != 0 || put.ignore_lease;
+                if !(has_lease && is_key_of_place(guards, &put.key)) {
+                    let reason = format!(
+                        "the key {:?} lies directly below a lock, an election or a pool that this session holds, and \
+                         would block it: keep the data under another prefix",
+                        String::from_utf8_lossy(&put.key),
+                    );
+                    return Err(Error::InvalidOption { option: "txn", reason });
+                }
             }
             _ => {}
         }
@@ -67,16 +71,15 @@ fn refuse_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) -> Result<()> {
     Ok(())
 }
 
-/// A put to the key of a hold adds nothing to its queue, unless it takes the key off its lease. The session forgets a
-/// hold at its deadline, while etcd may still apply its transactions: so the `guards` count in any case.
-fn blocks(guards: &[Guard], put: &PbPutRequest) -> bool {
-    let core = guards[0].session.core();
-    let key = &*put.key;
-    let prefix = prefix_of(key);
-    let guard = guards.iter().find(|guard| guard.place().lock_request.name.prefix().as_bytes() == prefix);
-    let is_held = || guard.is_some_and(|guard| *guard.place().key == *key) || core.has_created(key);
-    let has_lease = put.lease != 0 || put.ignore_lease;
-    (guard.is_some() || core.holds_above(key)) && !(has_lease && is_held())
+/// The session forgets a hold at its deadline, while etcd may still apply its transactions. So the `guards` count in any
+/// case.
+fn lies_in_held_queue(guards: &[Guard], key: &[u8]) -> bool {
+    let is_above = |guard: &Guard| guard.place().lock_request.name.prefix().as_bytes() == prefix_of(key);
+    guards.iter().any(is_above) || guards[0].session.core().holds_above(key)
+}
+
+fn is_key_of_place(guards: &[Guard], key: &[u8]) -> bool {
+    guards.iter().any(|guard| *guard.place().key == *key) || guards[0].session.core().has_created(key)
 }
 
 /// Adds the conditions to `txn`.
