@@ -276,8 +276,8 @@ impl NumberPool {
             };
             match self.try_lock(free).await {
                 Ok(number) => return Ok(number),
+                Err(Error::NotFree { .. } | Error::KeyTaken { .. }) => sleep(delays.next()).await,
                 Err(error) if error.is_final() => return Err(error),
-                Err(Error::NotFree { .. }) => sleep(delays.next()).await,
                 Err(_) => session.core().acquire_retry(&mut delays).await,
             }
             pool.read_again();

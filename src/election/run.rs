@@ -140,7 +140,7 @@ impl Election {
     {
         let name_use = self.begin_run();
         async move {
-            let _name_use = log_failure(self.name(), name_use)?;
+            let _name_use = name_use;
             let work = move |term| work(term).never_error();
             let ended = self.lead_until(LeadingCall::Run, value.into(), shutdown, work).await;
             log_failure(self.name(), ended).map(drop)
@@ -196,7 +196,7 @@ impl Election {
     {
         let name_use = self.begin_run();
         async move {
-            let _name_use = log_failure(self.name(), name_use)?;
+            let _name_use = name_use;
             let ended = self.lead_until(LeadingCall::TryRun, value.into(), shutdown.clone(), work).await;
             let is_closing = self.queue.session().core().closing().now_or_never().is_some();
             if matches!(ended, Ok(Err(_))) && !shutdown.is_cancelled() && !is_closing {
@@ -252,9 +252,10 @@ impl Election {
     }
 
     /// Call this before the first poll. The caller may spawn the future, and ask a clone or register a key at once.
-    fn begin_run(&self) -> Result<NameUse> {
+    fn begin_run(&self) -> Option<NameUse> {
         self.shared.begin_run();
-        self.queue.begin_use(Kind::Election)
+        // `lead_until` asks again, and reports a failure.
+        self.queue.begin_use(Kind::Election).ok()
     }
 
     /// Leads again and again, until `shutdown` fires or the work of a `try_run` has a result.
@@ -269,6 +270,7 @@ impl Election {
         F: FnMut(Arc<Leadership>) -> Fut,
         Fut: Future<Output = Result<(), E>>,
     {
+        let _name_use = self.queue.begin_use(Kind::Election)?;
         let session = self.queue.session();
         let ttl = session.ttl();
         let mut pauses = backoff::delays_up_to(ttl);

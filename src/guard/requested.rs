@@ -55,7 +55,7 @@ impl Guard {
     /// read.
     ///
     /// Once you have called this in a term of [`Election::run`](crate::Election::run), a request no longer ends that
-    /// term. So the work can save its state first, and has to return by itself.
+    /// term. So the work can save its state first, and has to return by itself. Call it at the start of the work.
     pub fn revocation_requested(&self) -> RevocationRequested {
         self.place().status().heeds_requests = true;
         RevocationRequested::of(self)

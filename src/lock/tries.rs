@@ -59,7 +59,7 @@ pub(crate) async fn wait_within<F: Future>(
     let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
     let confirming = OptionFuture::from(suspect.map(|suspect| {
         Box::pin(async move {
-            sleep(left(limit.saturating_sub(LEAST_ANSWER_TIMEOUT))).await;
+            sleep(left(limit - (limit / 4).min(LEAST_ANSWER_TIMEOUT))).await;
             suspect.confirm(left(limit.max(LEAST_ANSWER_TIMEOUT))).await
         })
     }));

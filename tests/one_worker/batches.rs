@@ -136,3 +136,21 @@ async fn the_worker_hears_the_late_reply_to_a_batch() -> TestResult {
     .await;
     Ok(())
 }
+
+/// The first collection waits for a tick. After that, the spare thread knows that the worker is blocked.
+#[tokio::test]
+async fn callers_on_another_thread_wait_for_no_tick_while_the_worker_is_blocked() -> TestResult {
+    let _counted = THREADS.read().await;
+    let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
+    let session = connect(&worker, &etcd, LONG).await?;
+    let _blocked = worker.block().await;
+    until("three locks take less than a tick", async || {
+        let begun = Instant::now();
+        let guards = guards(&session, 3).await;
+        let took = begun.elapsed();
+        join_all(guards.into_iter().map(Guard::unlock)).await;
+        took < TICK
+    })
+    .await;
+    Ok(())
+}

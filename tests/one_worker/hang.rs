@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tenure::etcd_client::GetOptions;
 use tenure::testing::Etcd;
@@ -120,26 +120,48 @@ async fn each_kind_of_hold_keeps_the_lease_until_it_has_ended() -> TestResult {
     Ok(())
 }
 
-/// A new task waits for more than a TTL.
+#[tokio::test]
+async fn close_revokes_the_lease_that_a_hang_has_ended() -> TestResult {
+    let _counted = THREADS.read().await;
+    let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
+    let session = connect(&worker, &etcd, TTL).await?;
+    // It delays the revocation.
+    let _registration = session.register("address", "here").await?;
+    let mut client = etcd.client().await?;
+    let _blocked = worker.block().await;
+    equals("the health", Health::Lost(Loss::Expired), async || *session.health().borrow()).await;
+    let expiry = Instant::now() + TTL / 2;
+    soon("it is closed", session.close()).await?;
+    let is_late = Instant::now() > expiry;
+    assert!(is_late || client.get("address", None).await?.count() == 0);
+    Ok(())
+}
+
+/// A new task waits for more than a TTL. Fewer than 61 long tasks take that long, too.
 #[tokio::test]
 async fn a_worker_that_is_far_behind_keeps_its_place() -> TestResult {
     let _counted = THREADS.read().await;
-    let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
-    let session = connect_as(&worker, &etcd, "behind").await?;
-    let ticket = session.mutex("lock").enqueue().await?;
-    let is_over = Arc::new(AtomicBool::new(false));
-    for _ in 0..10_000 {
-        let is_over = is_over.clone();
-        worker.spawn(async move {
-            if !is_over.load(Ordering::Relaxed) {
-                std::thread::sleep(Duration::from_millis(2));
-            }
-        });
-    }
-    let last = worker.spawn(async {});
-    outlive(&session, 2).await;
-    assert!(!last.is_finished());
-    is_over.store(true, Ordering::Relaxed);
-    assert_eq!((ticket.position().await?, warnings(&session)), (0, 0));
+    let etcd = Etcd::start().await?;
+    let behind = async |identity, tasks, millis| {
+        let worker = OneWorker::start();
+        let session = connect_as(&worker, &etcd, identity).await?;
+        let ticket = session.mutex(identity).enqueue().await?;
+        let is_over = Arc::new(AtomicBool::new(false));
+        for _ in 0..tasks {
+            let is_over = is_over.clone();
+            worker.spawn(async move {
+                if !is_over.load(Ordering::Relaxed) {
+                    std::thread::sleep(Duration::from_millis(millis));
+                }
+            });
+        }
+        let last = worker.spawn(async {});
+        outlive(&session, 3).await;
+        assert!(!last.is_finished());
+        is_over.store(true, Ordering::Relaxed);
+        assert_eq!((ticket.position().await?, warnings(&session)), (0, 0));
+        TestResult::Ok(())
+    };
+    tokio::try_join!(behind("short tasks", 20_000, 2), behind("long tasks", 400, 100))?;
     Ok(())
 }

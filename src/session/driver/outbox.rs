@@ -7,6 +7,7 @@
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::time::sleep;
 
@@ -15,6 +16,9 @@ use crate::engine::messages::{Request, TICK_INTERVAL};
 use crate::session::core::Core;
 use crate::sync::lock;
 use crate::workers::share_woken_task;
+
+/// For so long, the spare thread leaves a step to a worker that is late already.
+const LATE_WORKER_TIMEOUT: Duration = Duration::from_millis(1);
 
 impl Core {
     pub(super) fn post(self: &Arc<Self>, request: Arc<Request>) {
@@ -39,28 +43,33 @@ impl Core {
         let outbox = &self.driver.outbox;
         let requests = take(&mut *lock(&outbox.collected));
         for batch in Batch::pack(requests, outbox.limit.load(Relaxed)) {
-            self.launch(batch);
+            self.launch_collected(batch);
         }
     }
 
     /// Runs `step` between two tasks of the user's runtime. If its only worker has not come to that within a tick, the
     /// spare thread runs the step.
     pub(super) fn run_on_worker(self: &Arc<Self>, step: impl FnOnce(&Arc<Self>) + Send + 'static) {
+        let for_worker = Arc::new(Mutex::new(Some(step)));
+        let for_spare = for_worker.clone();
         let core = self.clone();
-        let step = Arc::new(Mutex::new(Some(step)));
-        let run_once = move || {
-            let step = lock(&step).take();
-            if let Some(step) = step {
-                step(&core);
-            }
-        };
-        let run_late = run_once.clone();
-        self.spawn_behind_caller(async move { run_once() });
-        if self.spare.is_some() {
-            self.spawn(async move {
-                sleep(TICK_INTERVAL).await;
-                run_late();
-            });
+        self.spawn_behind_caller(async move {
+            let Some(step) = lock(&for_worker).take() else {
+                core.driver.outbox.missed_steps.fetch_sub(1, Relaxed);
+                return;
+            };
+            step(&core);
+        });
+        if self.spare.is_none() {
+            return;
         }
+        let core = self.clone();
+        self.spawn(async move {
+            let missed_steps = &core.driver.outbox.missed_steps;
+            sleep(if missed_steps.load(Relaxed) > 0 { LATE_WORKER_TIMEOUT } else { TICK_INTERVAL }).await;
+            let Some(step) = lock(&for_spare).take() else { return };
+            missed_steps.fetch_add(1, Relaxed);
+            step(&core);
+        });
     }
 }

@@ -22,22 +22,41 @@ use crate::session::core::Core;
 use crate::telemetry::hex;
 
 impl Core {
+    /// Sends requests that were not collected.
     pub(super) fn launch(self: &Arc<Self>, batch: Batch) {
+        self.call_for(batch, Self::hear);
+    }
+
+    /// Sends collected requests. The worker hears the reply, so that it has woken all callers before one of them runs.
+    /// The spare thread would wake them one by one, and their next batches would be tiny.
+    pub(super) fn launch_collected(self: &Arc<Self>, batch: Batch) {
+        if self.spare.is_none() {
+            return self.launch(batch);
+        }
+        self.call_for(batch, |core, batch, outcome| core.run_on_worker(|core| core.hear(batch, outcome)));
+    }
+
+    fn call_for(self: &Arc<Self>, batch: Batch, hear: fn(&Arc<Self>, Batch, Result<BatchReply, CallError>)) {
         self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
         self.spawn(async move {
             let outcome = core.call_in_own_task(core.send(&batch)).await;
-            core.driver.outbox.calls.fetch_sub(1, Relaxed);
-            let error = match outcome {
-                // After a rewind, no reply counts while the watch stream of the former history may still report.
-                Ok(reply) if core.watches_this_history() => return core.deliver_together(batch, reply),
-                // Such a reply is as good as none.
-                Ok(_) => CallError::TimedOut,
-                Err(error) => error,
-            };
-            // Boxed, because the task of every call would carry this future.
-            let judging = Box::pin(core.judge(&batch, error));
-            if let Some(reply) = core.closing.run_until_cancelled(judging).await {
+            hear(&core, batch, outcome);
+        });
+    }
+
+    fn hear(self: &Arc<Self>, batch: Batch, outcome: Result<BatchReply, CallError>) {
+        self.driver.outbox.calls.fetch_sub(1, Relaxed);
+        let error = match outcome {
+            // After a rewind, no reply counts while the watch stream of the former history may still report.
+            Ok(reply) if self.watches_this_history() => return self.deliver(&batch, reply),
+            // Such a reply is as good as none.
+            Ok(_) => CallError::TimedOut,
+            Err(error) => error,
+        };
+        let core = self.clone();
+        self.spawn(async move {
+            if let Some(reply) = core.closing.run_until_cancelled(core.judge(&batch, error)).await {
                 core.deliver(&batch, reply);
             }
         });
@@ -57,16 +76,6 @@ impl Core {
             Response::Delete(_) => {}
         }
         batch.decode(&response).ok_or_else(|| etcd_client::Error::Internal("a reply is incomplete".into()))
-    }
-
-    /// Delivers a reply so that none of its callers runs before all are woken. The spare thread would wake the worker
-    /// for each of them, and their next batches would be tiny.
-    fn deliver_together(self: &Arc<Self>, batch: Batch, reply: BatchReply) {
-        if self.spare.is_some() && batch.requests().len() > 1 {
-            self.run_on_worker(move |core| core.deliver(&batch, reply));
-        } else {
-            self.deliver(&batch, reply);
-        }
     }
 
     fn deliver(self: &Arc<Self>, batch: &Batch, reply: BatchReply) {

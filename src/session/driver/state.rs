@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::mem::take;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicIsize, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
@@ -32,13 +32,15 @@ pub(crate) struct Outbox {
     pub(super) collected: Mutex<Vec<Arc<Request>>>,
     /// How many calls are on their way.
     pub(super) calls: AtomicUsize,
+    /// How many steps the spare thread has run that the worker has not even come to.
+    pub(super) missed_steps: AtomicIsize,
     /// The most operations in a batch. It is halved whenever etcd allows fewer.
     pub(super) limit: AtomicUsize,
 }
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self { collected: Mutex::default(), calls: AtomicUsize::new(0), limit: Limits::USUAL.chunk.into() }
+        Self { collected: Mutex::default(), calls: 0.into(), missed_steps: 0.into(), limit: Limits::USUAL.chunk.into() }
     }
 }
 

@@ -18,23 +18,35 @@ use crate::workers::spare::is_abandoned;
 
 const CHECKS_PER_TTL: u32 = 6;
 
-/// Asks whether a worker takes a turn.
-struct WorkerProbe<'a> {
-    runtime: &'a Handle,
-    task: JoinHandle<()>,
-    /// The task may wait behind thousands of others. tokio updates this figure after every 61 of them.
+/// What tokio shows of the turns of a worker. A task that asks for a turn may wait behind thousands of others.
+#[derive(Clone, Copy)]
+struct WorkerFigures {
+    /// tokio updates it only after every 61 turns.
     busy: Duration,
+    /// Others can add to these two, but only the worker takes from them.
+    queued: usize,
+    alive: usize,
 }
 
-impl<'a> WorkerProbe<'a> {
-    fn of(runtime: &'a Handle) -> Self {
-        Self { runtime, busy: runtime.metrics().worker_total_busy_duration(0), task: runtime.spawn(async {}) }
+impl WorkerFigures {
+    fn of(runtime: &Handle) -> Self {
+        let metrics = runtime.metrics();
+        Self {
+            busy: metrics.worker_total_busy_duration(0),
+            queued: metrics.global_queue_depth(),
+            alive: metrics.num_alive_tasks(),
+        }
     }
 
-    async fn is_answered_within(&mut self, limit: Duration) -> bool {
-        let has_run = timeout(limit, &mut self.task).await.is_ok();
-        has_run || self.runtime.metrics().worker_total_busy_duration(0) != self.busy
+    fn show_turn_since(self, earlier: Self) -> bool {
+        self.busy > earlier.busy || self.queued < earlier.queued || self.alive < earlier.alive
     }
+}
+
+/// Returns whether the worker runs `probe` or any other task within `limit`.
+async fn takes_turn(runtime: &Handle, probe: &mut JoinHandle<()>, limit: Duration) -> bool {
+    let earlier = WorkerFigures::of(runtime);
+    timeout(limit, probe).await.is_ok() || WorkerFigures::of(runtime).show_turn_since(earlier)
 }
 
 /// Keeps the rules above. Completes if the runtime is shut down while its worker hangs.
@@ -42,9 +54,9 @@ pub(super) async fn watch_worker(core: &Arc<Core>, ttl: Duration) {
     let interval = ttl / CHECKS_PER_TTL;
     loop {
         sleep(interval).await;
-        let mut probe = WorkerProbe::of(&core.runtime);
+        let mut probe = core.runtime.spawn(async {});
         let mut checks = 0;
-        while !probe.is_answered_within(interval).await {
+        while !takes_turn(&core.runtime, &mut probe, interval).await {
             if is_abandoned(&core.runtime) {
                 return;
             }
