@@ -455,11 +455,6 @@ impl Queue {
         self.waits.places.first().copied()
     }
 
-    /// Returns the place in whose name the queue reads.
-    fn reader(&self) -> Option<PlaceId> {
-        self.first().map(|(_, id)| id).or(self.places.keys().next().copied())
-    }
-
     /// Moves a place to a later stage.
     fn advance(&mut self, id: PlaceId, stage: Stage) {
         let before = replace(&mut self.place(id).stage, stage);

@@ -305,6 +305,11 @@ impl Queue {
         }
     }
 
+    /// Returns the place in whose name the queue reads.
+    pub(super) fn reader(&self) -> Option<PlaceId> {
+        self.first().map(|(_, id)| id).or(self.places.keys().next().copied())
+    }
+
     /// Sees to it that every place that is not young hears if somebody deletes its key.
     pub(super) fn watch_own_keys(&mut self, context: &mut Context) {
         let Some(id) = self.reader() else {
