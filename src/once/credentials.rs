@@ -1,57 +1,92 @@
-//! Masks the user and password of each URL in the error of a job, because the status shows that text to everybody.
+//! Masks the secrets in the error of a job, because the status shows that text to everybody.
 //!
-//! People do not escape the `@`, `:` and `/` in their passwords, and paths contain `@`, too. So this is a guess, and
-//! where a password has begun, it rather masks too much.
+//! 1. Of a URL, only scheme, host and port stay. A path or a query can be a secret, too.
+//! 2. Elsewhere, the value of `password=` is masked.
+//! 3. People do not escape their passwords. So where it is unclear whether one has ended, this masks more.
 
-/// What ends the host of a URL, or the URL in a text.
-const AFTER_HOST: [char; 9] = ['/', '?', '#', ',', ';', '"', '\'', ')', '>'];
+const MASK: &str = "***";
 
-/// Returns `text` with `***` in the place of each user and password.
+/// What a sentence puts after a URL.
+const PUNCTUATION: [char; 9] = ['.', ',', ':', ';', ')', '>', '"', '\'', '`'];
+
+/// Returns `text` with `***` in the place of each secret.
 pub(super) fn without_credentials(text: &str) -> String {
-    let mut parts = text.split("://");
-    let mut masked = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        masked.push_str("://");
-        match end_of_credentials(part) {
-            Some(end) => masked.extend(["***", &part[end..]]),
-            None => masked.push_str(part),
+    without_passwords(&without_secrets_of_urls(text))
+}
+
+fn without_secrets_of_urls(mut text: &str) -> String {
+    let mut masked = String::new();
+    while let Some(start) = text.find("://") {
+        let (before, rest) = text.split_at(start + "://".len());
+        let is_in_quotes = text[..start].trim_end_matches(|letter: char| letter.is_alphanumeric()).ends_with('"');
+        let mut url = first_word(rest);
+        if is_in_quotes {
+            url = url.split('"').next().unwrap_or(url);
         }
-    }
-    masked
-}
-
-/// Returns the index of the `@` before the host, in the text that follows a `://`.
-fn end_of_credentials(text: &str) -> Option<usize> {
-    let url = text.split(char::is_whitespace).next()?;
-    let colon = url.find(':');
-    let mut end = None;
-    for (at, _) in url.match_indices('@') {
-        let start = end.map_or(0, |end| end + 1);
-        let piece = &url[start..at];
-        let is_in_password = colon.is_some_and(|colon| colon < start);
-        let is_past_host = if is_in_password { is_surely_past_host(piece) } else { host_of(piece).is_some() };
-        if is_past_host {
-            break;
+        url = url.trim_end_matches(PUNCTUATION);
+        masked.push_str(before);
+        match host_of(url) {
+            Some(host) => masked.push_str(&host),
+            None => {
+                masked.push_str(MASK);
+                url = with_rest_of_password(url, rest);
+            }
         }
-        end = Some(at);
+        text = &rest[url.len()..];
     }
-    end
+    masked + text
 }
 
-/// Tells the `db.example.com/a` of `app:secret@db.example.com/a@b` from the `ss/word` of `app:pa@ss/word@db`.
-fn is_surely_past_host(piece: &str) -> bool {
-    let has_query = piece.split_once(['?', ';']).is_some_and(|(_, query)| query.contains('='));
-    host_of(piece).is_some_and(|host| host.contains(['.', ':']) || has_query || piece.contains('"'))
+/// Returns what may be shown of the part of a URL after its `://`. Returns `None` if its host may be a part of a
+/// password, as in `app:a/SECRET@db`.
+fn host_of(url: &str) -> Option<String> {
+    let (authority, path) = url.split_at(url.find(['/', '?', '#', ';', ',']).unwrap_or(url.len()));
+    let (user, host) = authority.rsplit_once('@').map_or(("", authority), |(_, host)| ("***@", host));
+    // The colons of an IPv6 address begin no port.
+    let port = host.rsplit(']').next()?.split_once(':').map(|(_, port)| port);
+    let may_have_password = port.is_some() || !user.is_empty();
+    if port.is_some_and(|port| port.parse::<u16>().is_err()) || may_have_password && path.contains('@') {
+        return None;
+    }
+    let path = if path.len() > 1 { "/***" } else { path };
+    Some(format!("{user}{host}{path}"))
 }
 
-/// Returns the host and port with which `piece` begins, if more follows them. `app:pass/word` has none, and neither has
-/// `app:2024#Winter`.
-fn host_of(piece: &str) -> Option<&str> {
-    let (host, _) = piece.split_once(AFTER_HOST)?;
-    let Some((name, port)) = host.split_once(':').filter(|_| !host.starts_with('[')) else { return Some(host) };
-    let rest = &piece[host.len()..];
-    let goes_on_as_url = rest.starts_with(['/', '"']) || rest.contains('=') || name.contains('.');
-    (!name.is_empty() && port.parse::<u16>().is_ok() && goes_on_as_url).then_some(host)
+/// A password can have a space or a quote. So a `url` without an `@` goes on to the next one in the `text`.
+fn with_rest_of_password<'a>(url: &'a str, text: &'a str) -> &'a str {
+    match text.find('@').filter(|at| *at >= url.len()) {
+        Some(at) => text[..at + first_word(&text[at..]).len()].trim_end_matches(PUNCTUATION),
+        None => url,
+    }
+}
+
+fn without_passwords(text: &str) -> String {
+    let mut masked = String::new();
+    let mut shown = 0;
+    for (start, name) in text.to_ascii_lowercase().match_indices("password") {
+        let value = text[start + name.len()..].trim_start_matches(' ').strip_prefix('=');
+        let Some(value) = value.filter(|_| start >= shown).map(|value| value.trim_start_matches(' ')) else { continue };
+        let begin = text.len() - value.len();
+        masked.extend([&text[shown..begin], MASK]);
+        shown = begin + length_of_value(value);
+    }
+    masked + &text[shown..]
+}
+
+/// A value ends at the first space outside of its quotes. Without a closing quote, it ends with the text.
+fn length_of_value(text: &str) -> usize {
+    let closing = match text.chars().next() {
+        Some(quote @ ('\'' | '"')) => quote,
+        Some('{') => '}',
+        _ => return first_word(text).len(),
+    };
+    let is_end = |index: &usize| *index > 0 && !text[..*index].ends_with('\\');
+    let end = text.match_indices(closing).map(|(index, _)| index).find(is_end);
+    end.map_or(text.len(), |end| end + first_word(&text[end..]).len())
+}
+
+fn first_word(text: &str) -> &str {
+    text.split(char::is_whitespace).next().unwrap_or(text)
 }
 
 #[cfg(test)]
@@ -61,57 +96,63 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_user_and_the_password_are_masked_and_the_rest_stays() {
-        let usual = ["app:SECRET", "ghp_TOKEN", ":SECRET", "app:", "me@example.com:SECRET", "größe:東京", ":12/34"];
-        let unescaped = ["app:p@ss", "app:a:b", "app:a/b+c==", "app:/a", "app:p@s/s:w@d", "app:#a?b,c\"d", "app:@@"];
-        let hosts = ["db", "db:5432/a", "[::1]/a", "db/a?user=b@c", "db:5432/a@b", "db.example.com/@a", "db for a@b.c"];
-        let like_ports = ["app:2024#Winter", "app:7?kQz9", "app:42;abc", "app:1,xY"];
-        for credentials in usual.into_iter().chain(unescaped).chain(like_ports) {
-            for host in hosts {
-                let text = format!("no answer from postgres://{credentials}@{host}: refused");
-                assert_eq!(without_credentials(&text), format!("no answer from postgres://***@{host}: refused"));
+    fn a_url_keeps_its_scheme_host_and_port_and_the_words_around_it() {
+        for (url, shown) in [
+            ("postgres://app:SECRET@db:5432", "postgres://***@db:5432"),
+            ("postgres://db/shop?password=SECRET", "postgres://db/***"),
+            ("https://hooks.example.com/services/T1/SECRET", "https://hooks.example.com/***"),
+            ("https://ghp_SECRET@host/", "https://***@host/"),
+            ("https://host?token=SECRET&to=me@SECRET.com", "https://host/***"),
+            ("redis://me@example.com:p@SECRET:東京@[::1]:6379/0", "redis://***@[::1]:6379/***"),
+            ("jdbc:sqlserver://db:1433;pwd=SECRET", "jdbc:sqlserver://db:1433/***"),
+            ("https://proxy/?to=https://app:SECRET@host", "https://proxy/***"),
+            ("http://[::1]", "http://[::1]"),
+            ("file:///home/SECRET", "file:///***"),
+        ] {
+            for text in ["§", "no answer from §: refused", "for url (§), and for §.", "at '§' for me@example.com"]
+            {
+                assert_eq!(without_credentials(&text.replace('§', url)), text.replace('§', shown));
+            }
+        }
+        let json = r#"{"url":"postgres://§@db","by":"me@example.com"}"#;
+        assert_eq!(without_credentials(&json.replace('§', "app:SECRET")), json.replace('§', "***"));
+    }
+
+    #[test]
+    fn a_host_that_may_be_a_part_of_a_password_is_masked() {
+        for password in
+            ["a/SECRET", "123/SECRET", "p@ss/SECRET", "2024#SECRET", "/SECRET", "my own SECRET", "a\"SECRET b"]
+        {
+            for text in ["no answer from postgres://§: refused", "no answer from \"postgres://§\", twice"] {
+                let url = format!("app:{password}@db/shop");
+                assert_eq!(without_credentials(&text.replace('§', &url)), text.replace('§', "***"));
             }
         }
     }
 
     #[test]
-    fn each_of_several_urls_is_masked() {
-        for text in [
-            "from postgres://§@db to https://host/a@b or redis://§@cache",
-            "amqp://§@one,amqp://§@two",
-            "jdbc:mysql://§@db",
-            "https://proxy/?to=https://§@host",
-            r#"{"url":"postgres://§@db","by":"me@example.com"}"#,
-        ] {
-            assert_eq!(without_credentials(&text.replace('§', "app:SECRET")), text.replace('§', "***"));
+    fn the_value_of_a_password_is_masked() {
+        for value in
+            ["SECRET", "a;SECRET", "password=SECRET", "'a SECRET'", r"'a\' SECRET'", "\"a SECRET\"", "{a SECRET}"]
+        {
+            for text in ["host=db password=§ user=app", "PGPASSWORD=§", "Password = § is wrong, and password=§ too"]
+            {
+                assert_eq!(without_credentials(&text.replace('§', value)), text.replace('§', "***"));
+            }
         }
+        assert_eq!(without_credentials("password='a SECRET"), "password=***");
     }
 
     #[test]
-    fn text_without_credentials_stays() {
-        for text in [
-            "",
-            "write to me@example.com, or mailto:you@example.com",
-            "https://host/a@b",
-            "https://host/a:b@c",
-            "https://host:8080/@scope/name",
-            "https://host?to=me@example.com",
-            "https://host#a@b",
-            "http://[::1]:2379/a@b",
-            "https://host: no mail for me@example.com",
-            "(https://host),me@example.com",
-            "file:///home/me@example.com",
-            "docker://registry:5000/image@sha256:1234",
-            "sqlserver://db:1433;user=me@example.com",
-            r#"{"url":"https://host","by":"me@example.com"}"#,
-        ] {
+    fn text_without_secrets_stays() {
+        for text in ["", "wrong password for me@example.com", "https://host: no mail for me@example.com", "a://"] {
             assert_eq!(without_credentials(text), text);
         }
     }
 
     proptest! {
         #[test]
-        fn no_text_causes_a_panic(text in r"(://|[:/@?=.\[ a1東]){0,16}") {
+        fn no_text_causes_a_panic(text in r#"(://|password|[:/@?=.\[\]'"{\\ a1東]){0,16}"#) {
             without_credentials(&text);
         }
     }
