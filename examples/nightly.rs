@@ -1,18 +1,26 @@
-//! A job that one of several replicas runs each night, at midnight UTC. If the last night's run is missing, it runs at
-//! once. If it fails, another replica tries again.
+//! A job that one of several replicas runs each night, at midnight UTC. If it fails, another replica tries again.
+//!
+//! A schedule skips a night on which all tries fail, or no replica runs. So the job keeps a cursor, the last finished
+//! day, and the next run does every day since then.
 //!
 //! ```text
 //! ETCD_ENDPOINTS=localhost:2379 cargo run --example nightly
 //! ```
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tenure::ScheduledSlot;
+use tenure::etcd_client::{Client, Txn, TxnOp};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The last finished day, counted from 1970. Not below `report/`, where it would stand in the job's queue.
+const CURSOR: &str = "report-cursor";
 
 fn main() -> anyhow::Result<()> {
     let _log = init_log(); // the schedule logs the errors of `report`
@@ -23,14 +31,30 @@ fn main() -> anyhow::Result<()> {
 async fn run() -> anyhow::Result<()> {
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap_or("localhost:2379".into());
     let session = tenure::Session::connect(endpoints).await?;
-    let day = Duration::from_secs(24 * 60 * 60);
-    let ran = session.once("report").claim_every(day)?.run(shutdown()?, report).await;
+    let schedule = session.once("report").claim_every(DAY)?;
+    let ran = schedule.run(shutdown()?, |slot| catch_up(session.client(), slot)).await;
     let closed = session.close().await;
     Ok(ran.and(closed)?)
 }
 
-async fn report(slot: Arc<ScheduledSlot>) -> anyhow::Result<()> {
-    tracing::info!("sending the report of {}, fenced by {}", slot.id(), slot.token());
+async fn catch_up(mut client: Client, slot: Arc<ScheduledSlot>) -> anyhow::Result<()> {
+    let today = slot.due().duration_since(UNIX_EPOCH)?.as_secs() / DAY.as_secs();
+    let finish = |day: u64| slot.txn(Txn::new().and_then([TxnOp::put(CURSOR, day.to_string(), None)]));
+    let finished = match client.get(CURSOR, None).await?.kvs().first() {
+        Some(cursor) => cursor.value_str()?.parse()?,
+        // The first slot writes it before the work. Otherwise a failure would lose this day.
+        None => finish(today - 1).await.map(|_| today - 1)?,
+    };
+    for day in finished + 1..=today {
+        report(day, &slot).await?;
+        finish(day).await?;
+    }
+    Ok(())
+}
+
+/// After a crash, a day can come twice. So use it as an idempotency key.
+async fn report(day: u64, slot: &ScheduledSlot) -> anyhow::Result<()> {
+    tracing::info!("sending the report of day {day}, fenced by {}", slot.token());
     Ok(())
 }
 

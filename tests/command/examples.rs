@@ -153,6 +153,27 @@ async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped
 
 #[tokio::test]
 #[ignore = "needs the examples built"]
+async fn the_nightly_job_does_each_day_since_its_cursor_oldest_first() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let today = std::time::UNIX_EPOCH.elapsed()?.as_secs() / (24 * 3_600);
+    let client = etcd.client().await?;
+    client.clone().put("report-cursor", (today - 3).to_string(), None).await?;
+    let mut nightly = Running::start(command_on(&etcd, "nightly"))?;
+    for day in today - 2..=today {
+        let mut line = String::new();
+        while !line.contains("sending the report") {
+            line = nightly.line().await?;
+        }
+        assert!(line.contains(&format!("day {day},")), "{line}");
+    }
+    let cursor =
+        async || client.clone().get("report-cursor", None).await.unwrap().kvs()[0].value_str().unwrap().parse();
+    until("the cursor has moved", async || cursor().await.is_ok_and(|day: u64| day >= today)).await;
+    stop(nightly).await.map(drop)
+}
+
+#[tokio::test]
+#[ignore = "needs the examples built"]
 async fn the_lock_within_three_seconds_works_or_fails_with_the_reason() -> TestResult {
     let (etcd, frozen) = tokio::try_join!(Etcd::start(), Etcd::start())?;
     let within = async |etcd| TestResult::Ok(timeout(LIMIT, command_on(etcd, "within").output()).await??);
