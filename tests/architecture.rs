@@ -40,8 +40,16 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Decisions without I/O: no client, no runtime, no clock of their own.
-const PURE: [&str; 7] =
-    ["once::date", "once::status", "once::times", "partitions::assignment", "engine", "session::lease::times", "kind"];
+const PURE: [&str; 8] = [
+    "once::date",
+    "once::dated",
+    "once::status",
+    "once::times",
+    "partitions::assignment",
+    "engine",
+    "session::lease::times",
+    "kind",
+];
 const IMPURE: [&str; 11] = [
     "tokio",
     "etcd_client",

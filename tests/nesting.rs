@@ -29,7 +29,7 @@ async fn the_work_of_each_call_can_take_a_lock() -> Result<()> {
     let schedule = session.once("schedule").claim_every(LIMIT)?;
     schedule.run(d.clone(), |_| async { lead(&session).await.map(|()| d.cancel()) }).await?;
     session.election("tries").try_run("", CancellationToken::new(), |_| lead(&session)).await??;
-    session.once("once").try_run("2026-11-27", || lead(&session)).await??;
+    session.once("once").keep(LIMIT).try_run("slot", || lead(&session)).await??;
     session.numbers("numbers", 1).with(async |_| lead(&session).await).await??;
     session.with_all(["one", "other"], async |_| lead(&session).await).await??;
     session.mutex("guarded").lock().await?.run(lead(&session)).await??;

@@ -36,6 +36,7 @@ pub struct Slot {
     pub(super) guard: Guard,
     pub(super) id: String,
     pub(super) records: JobRecords,
+    /// How long the record stays that it has run.
     pub(super) keep: Duration,
     pub(super) counts: Counts,
     /// In a schedule.
@@ -44,7 +45,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Returns the slot, as you gave it. In a [schedule](crate::Once::every) it is the time at which the run is due, in
+    /// Returns the slot, as you gave it. In a [schedule](crate::Schedule) it is the time at which the run is due, in
     /// UTC: `2026-11-27T03:00:00Z`.
     #[must_use]
     pub fn id(&self) -> &str {
@@ -91,7 +92,7 @@ impl Slot {
     /// Like `done`, for a slot to which others may still have a reference.
     pub(super) async fn finish(&self) -> Result<()> {
         if self.counts == Counts::FromSuccess {
-            self.write(&self.records.done_key(&self.id)?).await?;
+            self.write(&self.records.done_key(&self.id)?, self.keep).await?;
         }
         self.report(None).await;
         match self.guard.release().await {
@@ -101,14 +102,13 @@ impl Slot {
         }
     }
 
-    /// Writes a record while the lock is held.
-    pub(super) async fn write(&self, key: &str) -> Result<()> {
+    /// Writes a record while the lock is held. It stays for `keep`.
+    pub(super) async fn write(&self, key: &str, mut keep: Duration) -> Result<()> {
         // Others may have seen the record of a success. Work that counts from its start has not begun yet.
         let seen = (self.counts == Counts::FromSuccess).then_some(key);
         let mut record = PendingRecord { guard: &self.guard, lease: random_id(), seen };
         let core = self.guard.session().core();
         let written = self.guard.run(async {
-            let mut keep = self.keep;
             loop {
                 // An id that may have expired is not asked for again: etcd may grant it, and then revoke it.
                 if let Ok(term) = timeout(lease_ttl(keep), self.records.grant(record.lease, keep)).await {

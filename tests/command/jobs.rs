@@ -10,7 +10,7 @@ use crate::common::command::{Running, program, tenure};
 use crate::common::mesh::Mesh;
 use crate::common::port::Port;
 use crate::common::tools::TENURE;
-use crate::common::{TestResult, World, equals, get, on_etcd, until};
+use crate::common::{TestResult, World, equals, get, on_etcd, today, until};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tenure::etcd_client::PutOptions;
@@ -277,9 +277,26 @@ async fn a_slot_without_a_date_needs_keep() -> TestResult {
             }
         }
         assert!(refusal(world, &["--keep=7d"], "").await?.contains("the slot is empty"));
-        for slot in ["2026-11-27", "2026-11-27T03:00:00Z"] {
+        for slot in [today(), &format!("{}T03:00:00Z", today()), &format!("{}_3", today())] {
             assert_eq!(run_and_skip(world, &[], slot).await?, ["", ""], "{slot}");
         }
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn an_old_date_is_refused_unless_it_has_a_record_or_is_run_again() -> TestResult {
+    on_etcd(async |world: &World| {
+        let once = async |flags: &[&str]| {
+            let arguments = [&["once", "--quiet"], flags, &["report", "2021-06-30", "--", "echo", "ran"]].concat();
+            let ended = output(tenure(world, &arguments)).await?;
+            TestResult::Ok((ended.status.code(), String::from_utf8([ended.stdout, ended.stderr].concat())?))
+        };
+        let (code, said) = once(&[]).await?;
+        assert!(code == Some(2) && said.contains("may have run already") && said.contains("--again"), "{said}");
+        assert_eq!(once(&["--again"]).await?, (Some(0), "ran\n".to_owned()));
+        assert_eq!(once(&[]).await?, (Some(0), String::new()));
         forget_all(world).await
     })
     .await

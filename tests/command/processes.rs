@@ -113,7 +113,7 @@ pub(crate) async fn signal(signal: &str, process: &str) -> TestResult {
 async fn cell(world: &World, end: End, left: Left) -> TestResult {
     let name = format!("{end:?}-{left:?}");
     // Each row and each column has every kind of hold.
-    let hold = ["lock NAME", "elect NAME value", "once NAME 2026-11-27", "lock --number=1 NAME"];
+    let hold = ["lock NAME", "elect NAME value", "once --keep=7d NAME slot", "lock --number=1 NAME"];
     let hold = hold[(end as usize + left as usize) % hold.len()].replace("NAME", &name);
     let ttl = if matches!(end, End::Outage | End::TenureStopped) { "10s" } else { "120s" };
     let is_told = matches!(end, End::Failure | End::CommandKilled | End::Sigterm | End::Revocation);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::browser::{Browser, Server, cells_of, holder_of, request, session};
 use crate::common::tools::{self, TENURE};
-use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, today, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tenure::Partition;
@@ -134,7 +134,7 @@ async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
         browser.open(&format!("http://{}/?name=report", server.address)).await?;
         let one = session(world, "one").await?;
         let error = format!("<img src=x>{}", "x".repeat(300));
-        one.once("report").claim("2026-11-27").await?.ok_or("it has run")?.fail(&error).await;
+        one.once("report").claim(today()).await?.ok_or("it has run")?.fail(&error).await;
         let last = "return document.querySelector('#job div:last-child dd')?.textContent";
         equals("the error", json!(error), async || browser.run(last).await).await;
         until("it is a finding", async || {

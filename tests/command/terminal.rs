@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use crate::common::command::{Running, program};
 use crate::common::tools::TENURE;
-use crate::common::{TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{TestResult, World, equals, on_etcd, soon, today, until};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::{ChildStdin, Command};
 
@@ -310,7 +310,9 @@ async fn a_job_that_stops_because_its_terminal_has_gone_is_not_done() -> TestRes
         let script =
             r#"trap "trap \"\" HUP; sleep 1.5; exit 0" HUP; echo ready; exec 2>&-; while :; do sleep 0.02; done"#;
         // The kernel signals the leader of the session, and the foreground when that has ended.
-        for (slot, start) in [("as leader 2026-11-27", "exec"), ("below a script 2026-11-27", "")] {
+        for (slot, start) in
+            [(&*format!("as leader {}", today()), "exec"), (&*format!("below a script {}", today()), "")]
+        {
             let (mut typing, _keys) =
                 in_terminal(world, &format!("{start} {TENURE} once job '{slot}' -- sh -c '{script}'; :"))?;
             typing.says("ready").await?;
@@ -328,10 +330,10 @@ async fn a_job_that_ignores_the_end_of_its_terminal_is_done() -> TestResult {
     on_etcd(async |world: &World| {
         let script = r#"trap "" HUP; sleep 1.5; echo ready; read word; sleep 2"#;
         let (mut typing, _keys) =
-            in_terminal(world, &format!("exec {TENURE} once job 2026-11-27 -- sh -c '{script}'"))?;
+            in_terminal(world, &format!("exec {TENURE} once job {} -- sh -c '{script}'", today()))?;
         typing.says("ready").await?;
         typing.child.kill().await?;
-        let again = soon("the next try", world.session().await?.once("job").run("2026-11-27", async || ())).await?;
+        let again = soon("the next try", world.session().await?.once("job").run(today(), async || ())).await?;
         assert!(again.is_none());
         crate::fleet::forget_all(world).await
     })

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use crate::common::tools::TENURE;
-use crate::common::{self, LIMIT, LONG, TestResult, World, on_etcd, soon, until};
+use crate::common::{self, LIMIT, LONG, TestResult, World, on_etcd, soon, today, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tenure::etcd_client::{Client, Permission, PermissionType, PutOptions, Txn, TxnOp};
@@ -352,10 +352,11 @@ async fn it_goes_on_when_etcd_is_back() -> TestResult {
 async fn a_job_is_listed_and_opens_with_its_last_try() -> TestResult {
     on_etcd(async |world: &World| {
         let session = session(world, "one").await?;
-        session.once("report").claim("2026-11-27").await?.ok_or("it has run")?.fail("\x1b[2Jfull").await;
+        session.once("report").claim(today()).await?.ok_or("it has run")?.fail("\x1b[2Jfull").await;
         session.close().await?;
         let mut top = Terminal::start(world, "", &[])?;
-        top.shows("the job", |top| top.row("report").join(" ").contains("job 0 0 failed 2026-11-27")).await?;
+        top.shows("the job", |top| top.row("report").join(" ").contains(&format!("job 0 0 failed {}", today())))
+            .await?;
         top.types("\r").await?;
         top.shows("its error", |top| top.text().contains(r"\u{1b}[2Jfull")).await?;
         top.types("q").await?;

@@ -27,10 +27,10 @@ use std::panic::resume_unwind;
 use std::pin::{Pin, pin};
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
@@ -436,6 +436,12 @@ pub(crate) async fn get(address: &str, path: &str) -> io::Result<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     Ok(answer)
+}
+
+/// Returns a slot that needs no `keep`: the date on which the tests began.
+pub(crate) fn today() -> &'static str {
+    static NOW: OnceLock<String> = OnceLock::new();
+    &NOW.get_or_init(|| humantime::format_rfc3339(SystemTime::now()).to_string())[.."YYYY-MM-DD".len()]
 }
 
 /// Waits for a condition.

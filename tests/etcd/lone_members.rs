@@ -13,7 +13,7 @@ use crate::common::member::lists_told;
 use crate::common::mesh::Mesh;
 use crate::common::port::Port;
 use crate::common::proxy::Mode;
-use crate::common::{LIMIT, LONG, TestResult, World, enable_auth, on, on_etcd, opened, soon, until};
+use crate::common::{LIMIT, LONG, TestResult, World, enable_auth, on, on_etcd, opened, soon, today, until};
 
 pub(super) const WARNING: &str = "etcd has only one member, but there are several endpoints or addresses. If they \
                                   lead to separate clusters, a lock can have a holder in each";
@@ -74,7 +74,7 @@ async fn the_command_runs_no_slot_on_separate_etcds() -> TestResult {
     let silent = one.detour()?;
     silent.link.set(Mode::Freeze);
     let endpoints = [one.etcd.endpoints(), other.etcd.endpoints(), vec![silent.endpoint.clone()]].concat().join(",");
-    let mut once = tenure(&endpoints, &["once", "--quiet", "--dial-timeout=60s", "job", "2026-11-27", "--", "echo"]);
+    let mut once = tenure(&endpoints, &["once", "--quiet", "--dial-timeout=60s", "job", today(), "--", "echo"]);
     let ended = soon("it ends", once.output()).await?;
     assert_eq!((ended.status.code(), &*ended.stdout), (Some(2), &b""[..]), "{ended:?}");
     assert!(String::from_utf8(ended.stderr)?.contains("separate etcds"));

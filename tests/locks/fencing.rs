@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, waits};
+use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, today, waits};
 use tenure::etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, FencingToken, Guard, Loss, Ticket};
@@ -217,7 +217,7 @@ async fn kinds_that_pass(look: impl AsyncFn(&Guard)) -> TestResult<Vec<bool>> {
     let both = session.lock_all(["a", "b"]).await?;
     look(&both.guards()[1]).await;
     passed.push(passes_in_memory(&etcd, both, session.mutex("b").enqueue().await?).await?);
-    let slot = session.once("job").claim("2026-11-27").await?.expect("nobody has run it");
+    let slot = session.once("job").claim(today()).await?.expect("nobody has run it");
     look(&slot).await;
     let next = session.mutex(slot.name()).enqueue().await?;
     passed.push(passes_in_memory(&etcd, slot, next).await?);

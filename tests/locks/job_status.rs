@@ -120,10 +120,10 @@ async fn a_failure_is_in_the_status_if_the_program_ends_after_closing() -> TestR
         let etcd = etcd_at("03:00");
         let session = etcd.session(DAY).await?;
         if drops_fail {
-            let slot = session.once("report").claim("2026-11-27").await?.ok_or("no slot")?;
+            let slot = session.once("report").claim("2021-11-27").await?.ok_or("no slot")?;
             assert!(slot.fail("no paper").now_or_never().is_none());
         } else {
-            session.once("report").try_run("2026-11-27", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
+            session.once("report").try_run("2021-11-27", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
         }
         session.close().await?;
         etcd.disconnect(&session);
@@ -139,7 +139,7 @@ async fn closing_frees_the_locks_at_once_and_waits_a_second_at_most_for_a_status
     let etcd = etcd_at("03:00");
     let session = etcd.session(DAY).await?;
     let _guard = session.mutex("other").lock().await?;
-    session.once("report").try_run("2026-11-27", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
+    session.once("report").try_run("2021-11-27", || async { Err::<(), _>("no paper") }).await?.unwrap_err();
     etcd.latency(SECOND * 2 / 5);
     let begun = Instant::now();
     let log = logged(session.close()).await?;
@@ -252,7 +252,7 @@ async fn a_long_run_that_fails_after_missed_slots_is_named_unless_it_was_given_u
         let (_, slot) = job.claim_every(HOUR)?.next().await?.ok_or("no slot")?;
         sleep(3 * HOUR + MINUTE).await;
         slot.fail("no paper").await;
-        job.run("2021-11-20", || async {}).await?;
+        job.run("2021-11-26", || async {}).await?;
         let (_, warnings) = run_for(&etcd, 2, HOUR, 2 * HOUR, async |_| {}).await?;
         assert_eq!(unfinished_in(&warnings), expected);
     }
@@ -552,7 +552,7 @@ async fn a_schedule_that_lives_on_looks_for_runs_by_hand_after_each_gap() -> Tes
 #[tokio::test(start_paused = true)]
 async fn the_status_masks_the_user_and_password_of_a_url() -> TestResult {
     const ERROR: &str = "postgres://app:SECRET@db/bills has refused me@example.com";
-    const MASKED: &str = "postgres://***@db/bills has refused me@example.com";
+    const MASKED: &str = "postgres://***@db/*** has refused me@example.com";
     let etcd = etcd_at("03:00");
     let job = report(&etcd).await?.at_most_once();
     let stored = async || -> TestResult<String> {

@@ -14,6 +14,7 @@ mod fencing;
 mod full_database;
 mod job_clocks;
 mod job_faults;
+mod job_records;
 mod job_status;
 mod long_queues;
 mod many_names;

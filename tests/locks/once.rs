@@ -296,16 +296,14 @@ async fn a_slot_without_a_date_and_without_keep_is_refused_before_any_request() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slot_with_a_date_is_kept_for_seven_days_and_any_other_as_long_as_keep_says() -> TestResult {
+async fn a_slot_is_kept_as_long_as_keep_says() -> TestResult {
     let job = FakeEtcd::new().session(WEEK).await?.once("job");
-    let migration = job.clone().keep(500 * WEEK);
+    let (weekly, migration) = (job.clone().keep(WEEK), job.clone().keep(500 * WEEK));
     for (pause, runs_dated, runs_migration) in
         [(Duration::ZERO, true, true), (WEEK - WEEK / 100, false, false), (WEEK / 50, true, false)]
     {
         tokio::time::sleep(pause).await;
-        for slot in ["2027-01-05", "eu/2027-01-05_03", "2027-01-05 03:00:00.5 +01:00", "2027-01-05T03:00:00Z"] {
-            assert_eq!(job.run(slot, async || ()).await?.is_some(), runs_dated, "{slot}");
-        }
+        assert_eq!(weekly.run("2027-01-05", async || ()).await?.is_some(), runs_dated);
         assert_eq!(migration.run("v42", async || ()).await?.is_some(), runs_migration);
     }
     assert!(job.forget("v42").await?, "this needs no `keep`");

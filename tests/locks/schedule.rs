@@ -86,7 +86,7 @@ async fn three_replicas_run_each_full_hour_once_and_go_on_after_an_outage() -> T
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_job_that_fails_goes_round_the_replicas_with_pauses_five_times() -> TestResult {
+async fn a_job_that_fails_goes_round_the_replicas_with_pauses_six_times() -> TestResult {
     let (etcd, due, begun, tries) =
         (FakeEtcd::new(), SystemTime::now() - HOUR, Instant::now(), RefCell::new(Vec::new()));
     etcd.latency(Duration::from_millis(1));
@@ -99,10 +99,10 @@ async fn a_job_that_fails_goes_round_the_replicas_with_pauses_five_times() -> Te
     };
     let log = logged(try_join_all((0..3).map(replica))).await?;
     let (replicas, seconds): (Vec<u8>, Vec<_>) = tries.take().into_iter().unzip();
-    assert_eq!(seconds, [0, 1, 5, 21, 85]);
+    assert_eq!(seconds, [0, 1, 5, 21, 85, 341]);
     assert!(replicas.windows(2).all(|pair| pair[0] != pair[1]), "{replicas:?}");
     let failure = format!(r#"slot="{}" error="the disk is full""#, humantime::format_rfc3339(due));
-    assert!(log.matches(&failure).count() == 5 && log.contains("is given up"), "{log}");
+    assert!(log.matches(&failure).count() == 6 && log.contains("is given up"), "{log}");
 
     let mut once = report(&etcd).await?.at_most_once().claim_at([due + SECOND])?;
     assert!(once.next().await?.is_some() && once.next().await?.is_none());

@@ -1,6 +1,6 @@
 //! The crate's own requests fit into what etcd's `--max-txn-ops` allows.
 
-use crate::common::{LONG, TestResult, World, on, on_etcd, soon};
+use crate::common::{LONG, TestResult, World, on, on_etcd, soon, today};
 use tenure::testing::Etcd;
 use tenure::{Error, Loss, Viewer};
 use tokio::task::JoinSet;
@@ -57,8 +57,8 @@ async fn every_kind_of_hold_works_with_three_operations() -> TestResult {
         session.numbers("numbers", 10).take().await?.unlock().await?;
         session.register("registered", "").await?.withdraw().await?;
         session.group("group").join("").await?.leave().await?;
-        assert_eq!(session.once("job").run("2026-11-27", async || ()).await?, Some(()));
-        assert!(session.once("job").forget("2026-11-27").await?);
+        assert_eq!(session.once("job").run(today(), async || ()).await?, Some(()));
+        assert!(session.once("job").forget(today()).await?);
         crate::once::forget(world, 0).await?;
         let mut readers = Vec::new();
         for _ in 0..20 {

@@ -7,8 +7,9 @@ use tenure::{Kind as Lock, Once};
 use tokio::time::{Instant, sleep};
 
 use crate::calls::{Call, Kind};
+use crate::common::today;
 use crate::common::{IfFree as _, soon};
-use crate::stage::{Options, Order, ROUND_TRIP, Running, SECOND, SLOT, Stage, TTL, USUAL, VALUE, in_memory};
+use crate::stage::{Options, Order, ROUND_TRIP, Running, SECOND, Stage, TTL, USUAL, VALUE, in_memory};
 
 fn parts(call: &Call) -> (&'static str, &'static str) {
     call.name.split_once("::").unwrap()
@@ -197,7 +198,7 @@ fn every_question_reads_below_the_namespace() {
         let nobody = answer(&stage).await;
         let _kept: Box<dyn Send> = match parts(call).1 {
             "members" => Box::new(stage.caller.group().join("").await.unwrap()),
-            "job" => Box::new(stage.caller.job().claim(SLOT).await.unwrap()),
+            "job" => Box::new(stage.caller.job().claim(today()).await.unwrap()),
             _ => Box::new(stage.caller.election.campaign("").await.unwrap()),
         };
         assert_ne!(answer(&stage).await, nobody);

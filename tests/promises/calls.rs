@@ -13,7 +13,8 @@ use tenure::{Error, FencingToken, Result};
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 
-use crate::stage::{Caller, OUTPUT, SLOT, VALUE};
+use crate::common::today;
+use crate::stage::{Caller, OUTPUT, VALUE};
 
 /// What a call has returned. A guard in it still holds.
 pub(crate) type Returned = Result<Box<dyn Debug + Send>>;
@@ -101,8 +102,8 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "NumberPool::with" => c.numbers().with(async |_| c.work().await).await,
         "NumberPool::try_with" => c.numbers().try_with(async |_| c.work().await).await,
         "NumberPool::try_with_for" => c.numbers().try_with_for(c.limit(), async |_| c.work().await).await,
-        "Once::run" => c.job().run(SLOT, || async { _ = c.work().await }).await?.map(|()| OUTPUT).ok_or(Error::Unknown),
-        "Once::try_run" => c.job().try_run(SLOT, || async { Ok::<_, Error>(c.work().await) }).await,
+        "Once::run" => c.job().run(today(), || async { _ = c.work().await }).await?.map(|()| OUTPUT).ok_or(Error::Unknown),
+        "Once::try_run" => c.job().try_run(today(), || async { Ok::<_, Error>(c.work().await) }).await,
     }
     // Their closures own what they use: a bound `AsyncFnMut` allows no borrow in a spawned task. `Schedule::run` does.
     Every {
@@ -168,8 +169,8 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "NumberPool::take" => c.numbers().take().await,
         "NumberPool::try_take" => c.numbers().try_take().await,
         "NumberPool::try_take_for" => c.numbers().try_take_for(c.limit()).await,
-        "Once::claim" => c.job().claim(SLOT).await,
-        "Once::forget" => async { c.job().run(SLOT, || async {}).await?; c.job().forget(SLOT).await }.await,
+        "Once::claim" => c.job().claim(today()).await,
+        "Once::forget" => async { c.job().run(today(), || async {}).await?; c.job().forget(today()).await }.await,
         "Partitions::assignment" => c.partitions().assignment().await,
         "ReentrantMutex::lock" => c.owner().lock().await,
         "ReentrantMutex::queue" => c.owner().queue().await,
@@ -205,8 +206,8 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
         "Session::register" => c.session.register(&c.name, VALUE).await,
         "Session::try_lock_all" => c.session.try_lock_all(c.names()).await,
         "Session::try_lock_all_for" => c.session.try_lock_all_for(c.names(), c.limit()).await,
-        "Slot::done" => c.job().claim(SLOT).await?.ok_or(Error::Unknown)?.done().await,
-        "Slot::fail" => Ok::<_, Error>(c.job().claim(SLOT).await?.ok_or(Error::Unknown)?.fail(VALUE).await),
+        "Slot::done" => c.job().claim(today()).await?.ok_or(Error::Unknown)?.done().await,
+        "Slot::fail" => Ok::<_, Error>(c.job().claim(today()).await?.ok_or(Error::Unknown)?.fail(VALUE).await),
         "Ticket::granted" => c.mutex().enqueue().await?.granted().await,
         "Ticket::position" => c.mutex().enqueue().await?.position().await,
         "Viewer::candidates" => c.viewer().candidates(&c.name).await,

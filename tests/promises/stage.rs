@@ -37,7 +37,6 @@ pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
 pub(crate) const OUTPUT: &str = "the output of the work";
 
 /// It ends in a date, so a job needs no `keep`.
-pub(crate) const SLOT: &str = "2026-11-27";
 
 /// What calls are given as a value or a reason.
 pub(crate) const VALUE: &str = "the value of the call";

@@ -10,6 +10,7 @@ use crate::guard::Guard;
 use crate::lock::tries::LEAST_ANSWER_TIMEOUT;
 use crate::once::Once;
 use crate::once::date::Date;
+use crate::once::dated::RETENTION;
 use crate::once::expiry::RecordValue;
 use crate::once::records::{JobRecords, read_status};
 use crate::once::slot::{Counts, Slot, until_answered};
@@ -18,7 +19,14 @@ use crate::once::times::Window;
 use crate::token::FencingToken;
 
 /// The seconds before each try of a slot.
-pub(super) const PAUSES: [u64; 5] = [0, 1, 4, 16, 64];
+pub(super) const PAUSES: [u64; 6] = [0, 1, 4, 16, 64, 256];
+
+/// A slot gets so many tries even if their pauses have to be shortened.
+const LEAST_TRIES: usize = 5;
+
+/// From this period on, a slot that has run is remembered by default as long as a dated one. So a run by hand can make
+/// up for a missed slot, and repeats no other. Shorter periods would leave too many leases.
+const LONG_PERIOD: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// Returns whether the slot of `window` has run, and tells the status, which may have missed that run.
 ///
@@ -104,7 +112,7 @@ pub(super) async fn pass(records: &JobRecords, windows: Vec<Window>) {
 }
 
 /// Begins the next try of a slot under the job's lock. Returns `None` if the slot has run, or has no tries left. Its
-/// records are kept for `keep` after its window.
+/// records are kept for at least `keep` after its window.
 pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Duration) -> Result<Option<Slot>> {
     if guard.run(until_answered(guard.session().core(), || has_run(job, window))).await?? {
         return Ok(None);
@@ -112,11 +120,14 @@ pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Dur
     let records = job.records()?;
     let id = window.slot();
     let keep = window.length().saturating_add(keep);
+    let is_like_dated = job.keep.is_none() && window.length() >= LONG_PERIOD;
+    let keep_done =
+        if is_like_dated { keep.max(Date::from(window.due).plus(RETENTION).since(records.now())) } else { keep };
     if job.counts == Counts::FromStart {
-        return job.open(guard, &id, keep, Some(window)).await.map(Some);
+        return job.open(guard, &id, keep_done, Some(window)).await.map(Some);
     }
     let tries = guard.run(until_answered(guard.session().core(), || records.tries(&id))).await??.len();
-    let Some(&pause) = PAUSES.get(tries) else {
+    let Some(pause) = pause_after(tries, window) else {
         tracing::error!(name = guard.name(), slot = id, tries, "a slot has failed too often, and is given up");
         records
             .publish(move |status, now| {
@@ -126,10 +137,17 @@ pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Dur
             .await;
         return Ok(None);
     };
-    guard.run(sleep(Duration::from_secs(pause).min(window.length() / 10))).await?;
-    let slot = job.open(guard, &id, keep, Some(window)).await?;
-    slot.write(&try_key(&slot)?).await?;
+    guard.run(sleep(pause)).await?;
+    let slot = job.open(guard, &id, keep_done, Some(window)).await?;
+    slot.write(&try_key(&slot)?, keep).await?;
     Ok(Some(slot))
+}
+
+/// Returns the pause after so many `tries`, or `None` if no further one follows.
+fn pause_after(tries: usize, window: Window) -> Option<Duration> {
+    let pause = Duration::from_secs(*PAUSES.get(tries)?);
+    let longest = window.length() / 10;
+    (tries < LEAST_TRIES || pause <= longest).then(|| pause.min(longest))
 }
 
 /// Otherwise a rolling update would use up all tries of a long job. If etcd does not answer soon, the try counts.

@@ -102,10 +102,12 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
     }
 
     let slot = slot.expect("the command line has a slot or a period");
-    check_slot(&name, &slot, memory)?;
+    let retention = check_slot(&name, &slot, memory)?;
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
-        let job = job(&session);
+        let mut job = job(&session);
         if again {
+            // With a time of its own, no slot is refused for its age.
+            job = job.keep(retention);
             job.forget(&slot).await?;
         }
         let claiming = async {

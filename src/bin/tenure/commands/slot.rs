@@ -1,6 +1,6 @@
 //! Refuses a slot that would pass a job's first test, and then be skipped with exit code 0, or run twice.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::failure::{Failure, USAGE};
 
@@ -10,8 +10,8 @@ const DELIMITERS: [(&str, &str); 4] = [("$(", ")"), ("${", "}"), ("`", "`"), ("{
 /// Has no `%`, which systemd and cron replace. Without `exec`, the shell of a pod would not pass SIGTERM on.
 const CURE: &str = r#"sh -c 'exec tenure once JOB "$(date -u -I)" -- CMD'"#;
 
-/// Call it before any request: `--again` would forget the slot first.
-pub(super) fn check_slot(job: &str, slot: &str, keep: Option<Duration>) -> Result<(), Failure> {
+/// Returns how long the slot is remembered. Call it before any request: `--again` would forget the slot first.
+pub(super) fn check_slot(job: &str, slot: &str, keep: Option<Duration>) -> Result<Duration, Failure> {
     if slot.is_empty() {
         return Err(Failure::new(USAGE, format_args!("{job}: the slot is empty")));
     }
@@ -22,10 +22,7 @@ pub(super) fn check_slot(job: &str, slot: &str, keep: Option<Duration>) -> Resul
         );
         return Err(Failure::new(USAGE, reason));
     }
-    if keep.is_none() {
-        tenure::refuse_undated(slot, "--keep")?;
-    }
-    Ok(())
+    Ok(keep.map_or_else(|| tenure::default_keep(slot, "--keep", SystemTime::now()), Ok)?)
 }
 
 fn looks_unexpanded(slot: &str) -> bool {
