@@ -1,6 +1,6 @@
 //! What the page and the metrics show, computed from the model. No I/O: the time is an argument.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -56,8 +56,8 @@ pub(crate) struct Row {
     /// The identities of the first few who hold.
     pub(crate) holders: Vec<String>,
     pub(crate) more_holders: usize,
-    /// What else the search finds it by: the identities of the other holders, and the values of all holders.
-    pub(crate) keywords: Vec<String>,
+    /// What else the search finds it by: the identities of the other holders and of the waiters, and all values.
+    pub(crate) keywords: BTreeSet<String>,
     pub(crate) holding: usize,
     /// Of the first holder, in hex.
     pub(crate) lease: Option<String>,
@@ -273,9 +273,11 @@ impl Summary {
         let first = listed.holders().next();
         let mut holders: Vec<_> = listed.identities(&model.sessions).map(str::to_owned).collect();
         let others = holders.split_off(holders.len().min(MAX_NAMED_HOLDERS));
-        let values = listed.holders().filter_map(|holder| holder.value.as_ref());
+        let waiters = || listed.places().filter(|place| !place.holds);
+        let identities = waiters().map(|place| model.sessions.label(place).to_owned());
+        let values = listed.places().filter_map(|place| place.value.as_ref());
         let values = values.map(|value| value.chars().take(MAX_SEARCHED_CHARACTERS).collect());
-        let since = listed.places().filter(|place| !place.holds).filter_map(|place| place.waiter.since()).min();
+        let since = waiters().filter_map(|place| place.waiter.since()).min();
         let held = listed.holders().filter_map(|holder| self.holds.get(&id(holder))).map(|(_, held)| *held);
         Row {
             name: name.to_owned(),
@@ -285,7 +287,7 @@ impl Summary {
             job: listed.job.clone(),
             holders,
             more_holders: others.len(),
-            keywords: others.into_iter().chain(values).collect(),
+            keywords: others.into_iter().chain(identities).chain(values).collect(),
             holding: listed.holding(),
             lease: first.map(|holder| format!("{:x}", holder.waiter.lease())),
             held: held.min_by_key(|held| held.since),
