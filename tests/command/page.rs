@@ -6,7 +6,7 @@ use crate::browser::{Browser, Server, cells_of, holder_of, session};
 use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
 use serde_json::{Value, json};
-use tenure::etcd_client::PutOptions;
+use tenure::etcd_client::{DeleteOptions, PutOptions};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
@@ -32,6 +32,41 @@ async fn switch_to(browser: &Browser, handle: &Value) -> TestResult {
 async fn mouse(browser: &Browser, actions: Value) -> TestResult {
     let actions = json!({ "actions": [{ "type": "pointer", "id": "mouse", "actions": actions }] });
     browser.call("POST", "/actions", &actions).await.map(drop)
+}
+
+async fn move_mouse(browser: &Browser, to: &Value) -> TestResult {
+    mouse(browser, json!([{ "type": "pointerMove", "x": to["x"], "y": to["y"] }])).await
+}
+
+async fn click(browser: &Browser) -> TestResult {
+    mouse(browser, json!([{ "type": "pointerDown", "button": 0 }, { "type": "pointerUp", "button": 0 }])).await
+}
+
+async fn touch(browser: &Browser, event: &str, points: Value) -> TestResult {
+    let touch = json!({ "cmd": "Input.dispatchTouchEvent", "params": { "type": event, "touchPoints": points } });
+    browser.call("POST", "/goog/cdp/execute", &touch).await.map(drop)
+}
+
+/// A script that returns a point in the window, on the link to a name.
+fn place_of(list: &str, name: &str) -> String {
+    format!(
+        "const at = document.querySelector('{list} a[href$=\"={name}\"]')?.getBoundingClientRect();
+         return at && {{ x: Math.round(at.x + 4), y: Math.round(at.y + at.height / 2) }}"
+    )
+}
+
+/// A script that types into the search field.
+fn search_for(words: &str) -> String {
+    format!(
+        "const search = document.querySelector('#search'); search.focus(); search.value = '{words}';
+         search.dispatchEvent(new Event('input'));"
+    )
+}
+
+/// Puts a key as Go's `concurrency` does.
+async fn hold(world: &World, name: &str, lease: i64) -> TestResult {
+    world.client().put(format!("{name}/{lease:x}"), "", Some(PutOptions::new().with_lease(lease))).await?;
+    Ok(())
 }
 
 fn tenure(world: &World, args: &[&str]) -> Command {
@@ -111,8 +146,8 @@ async fn the_focus_a_selection_and_a_click_survive_changes() -> TestResult {
         let cure = browser.run(selected).await;
         assert!(cure.as_str().is_some_and(|cure| cure.ends_with("etcdctl del stuck/by-hand")), "{cure}");
 
-        // A name appears above the link while the button is down. The page gets that news, and then the button is
-        // released from within the page, so that a slow test cannot hold it for too long.
+        // A name appears above the link while the button is down. The page gets that news, and then the click
+        // comes from within the page, so that a slow test cannot hold it for too long.
         let moves = "const real = Response.prototype.json, top = office.getBoundingClientRect().top;
                      Response.prototype.json = async function () {
                          const news = await real.call(this);
@@ -120,7 +155,7 @@ async fn the_focus_a_selection_and_a_click_survive_changes() -> TestResult {
                          office.dispatchEvent(new PointerEvent('pointerdown', { bubbles: true }));
                          setTimeout(() => {
                              window.moved = office.getBoundingClientRect().top !== top;
-                             office.dispatchEvent(new PointerEvent('pointerup', { bubbles: true }));
+                             document.body.click();
                          });
                          return news;
                      }";
@@ -245,11 +280,8 @@ async fn a_search_finds_any_holder_and_stays_while_a_name_is_opened() -> TestRes
             ("10.0.0.7", ["..", "election", "api-1"], "election"),
         ] {
             browser.open(&list).await?;
-            let search = format!(
-                "const search = document.querySelector('#search'); search.value = '{wanted}';
-                 search.dispatchEvent(new Event('input')); document.querySelector('[data-sort=kind]').click()"
-            );
-            browser.run(&search).await;
+            browser.run(&search_for(wanted)).await;
+            browser.run("document.querySelector('[data-sort=kind]').click()").await;
             browser.sees(&cells_of("#overview", 3), json!([row])).await;
             browser.run("document.querySelector('#overview td a').click()").await;
             browser.sees("return document.querySelector('#queue td:nth-child(3)')?.textContent", json!(request)).await;
@@ -262,6 +294,259 @@ async fn a_search_finds_any_holder_and_stays_while_a_name_is_opened() -> TestRes
             session.close().await?;
         }
         Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+/// Names come and go above the pointer, a row above it grows, and a finding appears above the list.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn rows_keep_their_places_under_the_pointer() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let long = "a long identity ".repeat(3);
+        let (one, two) = (session(world, "one").await?, session(world, &long).await?);
+        let first = one.mutex("b").lock().await?;
+        let second = one.mutex("c").lock().await?;
+        let _aim = one.mutex("d").lock().await?;
+        let mut waiting = two.mutex("c").enqueue().await?;
+        let server = Server::start(world).await?;
+        let (names, aim) = (cells_of("#overview", 1), place_of("#overview", "d"));
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&names, json!([["b"], ["c"], ["d"]])).await;
+        let place = browser.run(&aim).await;
+        move_mouse(&browser, &place).await?;
+
+        first.unlock().await?;
+        second.unlock().await?;
+        let _second = waiting.granted().await?;
+        world.client().put("a/by-hand", "", None).await?;
+        let _stuck = one.mutex("a").enqueue().await?;
+        browser.sees(&shows("etcdctl del a/by-hand"), json!(true)).await;
+        assert_eq!(browser.run(&aim).await, place);
+        browser.sees(&holder_of("b"), json!(["mutex", "(gone)", ""])).await;
+        browser.sees(&holder_of("c"), json!(["mutex", long, ""])).await;
+        assert_eq!(browser.run(&names).await, json!([["b"], ["c"], ["d"], ["a"]]));
+        click(&browser).await?;
+        browser.sees("return location.search", json!("?name=d")).await;
+
+        // The list gets its order back if the user searches, if the pointer leaves, and if it is forgotten.
+        browser.call("POST", "/back", &json!({})).await?;
+        browser.sees(&names, json!([["a"], ["c"], ["d"]])).await;
+        move_mouse(&browser, &browser.run(&place_of("#overview", "a")).await).await?;
+        let search = format!("{} return document.querySelector('#overview tbody').rows.length", search_for("long"));
+        assert_eq!(browser.run(&search).await, 1);
+        browser.run(&search_for("")).await;
+        move_mouse(&browser, &browser.run(&aim).await).await?;
+        let _later = one.mutex("b").lock().await?;
+        browser.sees(&names, json!([["a"], ["c"], ["d"], ["b"]])).await;
+        move_mouse(&browser, &json!({ "x": 1, "y": 1 })).await?;
+        browser.sees(&names, json!([["a"], ["b"], ["c"], ["d"]])).await;
+        move_mouse(&browser, &browser.run(&aim).await).await?;
+        let _last = one.mutex("bb").lock().await?;
+        browser.sees(&names, json!([["a"], ["b"], ["c"], ["d"], ["bb"]])).await;
+        browser.run("const real = Date.now; Date.now = () => real() + 60_000").await;
+        browser.sees(&names, json!([["a"], ["b"], ["bb"], ["c"], ["d"]])).await;
+        world.client().delete("a/by-hand", None).await?;
+        one.close().await?;
+        Ok(two.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        for name in (100..203).map(|number| format!("n{number}")) {
+            world.client().put(format!("{name}/by-hand"), "", None).await?;
+            hold(world, &name, lease).await?;
+        }
+        let server = Server::start(world).await?;
+        let aim = place_of("#attention", "n102");
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("Needs attention (103)"), json!(true)).await;
+        let place = browser.run(&aim).await;
+        move_mouse(&browser, &place).await?;
+        world.client().delete("n100/by-hand", None).await?;
+        browser.sees(&shows("Needs attention (102)"), json!(true)).await;
+        assert_eq!(browser.run(&shows("n100: this finding is gone")).await, true);
+        assert_eq!(browser.run(&aim).await, place);
+        world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+/// The browser looks for the target of a tap only after the finger has left.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn a_finger_opens_the_name_that_it_has_touched() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let one = session(world, "one").await?;
+        let _held = [one.mutex("b").lock().await?, one.mutex("c").lock().await?];
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&cells_of("#overview", 1), json!([["b"], ["c"]])).await;
+        let place = browser.run(&place_of("#overview", "c")).await;
+
+        // The news of a name above arrives just when the finger is down: a long touch would be no tap.
+        let delay = "const real = Response.prototype.json;
+                     Response.prototype.json = async function () {
+                         const news = await real.call(this);
+                         if (!news.names.some(name => name.name === 'a')) return news;
+                         window.hasNews = true;
+                         await new Promise(resolve => addEventListener('pointerdown', resolve));
+                         return news;
+                     }";
+        browser.run(delay).await;
+        let _above = one.mutex("a").lock().await?;
+        browser.sees("return window.hasNews", json!(true)).await;
+        touch(&browser, "touchStart", json!([place])).await?;
+        touch(&browser, "touchEnd", json!([])).await?;
+        browser.sees("return location.search", json!("?name=c")).await;
+        Ok(one.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn a_name_that_other_data_blocks_is_not_called_free() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let early = Server::start(world).await?;
+        let lease = world.client().lease_grant(600, None).await?.id();
+        world.client().put("orders/8/state", "hunter2", None).await?;
+        world.client().put("orders/9/state", "hunter2", Some(PutOptions::new().with_lease(lease))).await?;
+        let said = String::from_utf8(soon("it ends", tenure(world, &["show", "orders/8"]).output()).await?.stderr)?;
+        let (_, cure) = said.trim_end().split_once("orders/8: ").ok_or("it warns")?;
+        assert!(cure.ends_with("etcdctl del orders/8/state"), "{said}");
+
+        // One server has watched the keys, and the other has read them.
+        let servers = [early, Server::start(world).await?];
+        for server in &servers {
+            for (name, words) in [("orders/9", "the key orders/9/state blocks this name"), ("orders/8", cure)] {
+                browser.open(&format!("http://{}/?name={name}", server.address)).await?;
+                browser.sees(&shows(words), json!(true)).await;
+                assert_eq!(browser.run(&shows("Nobody holds")).await, false);
+                assert_eq!(browser.run(&shows("hunter2")).await, false);
+            }
+        }
+        world.client().delete("orders/8/state", None).await?;
+        browser.sees(&shows("Nobody holds"), json!(true)).await;
+        assert_eq!(browser.run(&shows(cure)).await, false);
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn a_search_finds_a_waiter_and_a_standby() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let (one, two) = (session(world, "one").await?, session(world, "two").await?);
+        let _held = [one.mutex("a").lock().await?, one.mutex("b").lock().await?];
+        let _term = one.election("office").campaign("10.0.0.7:80").await?;
+        let _waiting = two.mutex("b").enqueue().await?;
+        let office = two.election("office");
+        let standby = tokio::spawn(async move { office.campaign("10.0.0.8:80").await.map(drop) });
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        for (wanted, names) in [("two", json!([["b"], ["office"]])), ("10.0.0.8", json!([["office"]]))] {
+            browser.run(&search_for(wanted)).await;
+            browser.sees(&cells_of("#overview", 1), names).await;
+        }
+        standby.abort();
+        two.close().await?;
+        Ok(one.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn the_search_field_stays_while_the_last_name_goes_and_comes_back() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let one = session(world, "one").await?;
+        let held = one.mutex("a").lock().await?;
+        let server = Server::start(world).await?;
+        let field = "return [document.activeElement.id, document.activeElement.getBoundingClientRect().top]";
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&holder_of("a"), json!(["mutex", "one", ""])).await;
+        browser.run(&search_for("a")).await;
+        let before = browser.run(field).await;
+        held.unlock().await?;
+        browser.sees(&shows("Nobody holds"), json!(true)).await;
+        assert_eq!(browser.run(field).await, before);
+        let _held = one.mutex("a").lock().await?;
+        browser.sees(&holder_of("a"), json!(["mutex", "one", ""])).await;
+        assert_eq!(browser.run(field).await, before);
+        Ok(one.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn the_list_comes_back_at_the_same_place() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        for number in 100..200 {
+            hold(world, &format!("n{number}"), lease).await?;
+        }
+        let server = Server::start(world).await?;
+        let aim = place_of("#overview", "n170");
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("100 of 100 names"), json!(true)).await;
+        browser.run("document.querySelector('[href$=n165]').scrollIntoView()").await;
+        let place = browser.run(&aim).await;
+        for back in ["history.back()", "document.querySelector('#opened a').click()"] {
+            move_mouse(&browser, &place).await?;
+            click(&browser).await?;
+            browser.sees("return document.title", json!("n170 · tenure")).await;
+            browser.run(back).await;
+            browser.sees(&aim, place.clone()).await;
+        }
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn the_page_goes_on_after_an_exception() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let (server, one) = (Server::start(world).await?, session(world, "one").await?);
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(STATE, json!("Live")).await;
+        let spoil = "window.real = Response.prototype.json;
+                     Response.prototype.json = async function () { return { ...await real.call(this), names: null } }";
+        browser.run(spoil).await;
+        let _held = one.mutex("a").lock().await?;
+        browser.sees(&shows("The page has failed"), json!(true)).await;
+        browser.run("Response.prototype.json = real").await;
+        browser.sees(&holder_of("a"), json!(["mutex", "one", ""])).await;
+        browser.sees(STATE, json!("Live")).await;
+        Ok(one.close().await?)
     })
     .await?;
     browser.close().await

@@ -229,6 +229,11 @@ impl Model {
         self.names.get(name).map_or(&[], |name| name.queue.places())
     }
 
+    /// Returns the keys below a name that has no queue. They block whoever asks for that name.
+    pub(crate) fn other_keys(&self, name: &str) -> Option<&Queue> {
+        self.others.get(name)
+    }
+
     /// Returns the entries of a name: its queue, or who has the numbers of a pool and who waits for one.
     pub(crate) fn entries(&self, name: &str) -> Vec<&Place> {
         match self.pool(name) {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::Model;
 use crate::cluster::partitions::of_group;
-use crate::cluster::queues::Place;
+use crate::cluster::queues::{Place, Queue};
 use crate::commands::list::object;
 
 /// How many rows a table has at most. The others are counted.
@@ -28,6 +28,7 @@ impl Opened {
         let queue = if part("members").is_empty() { model.entries(name) } else { Vec::new() };
         json!({
             "is_outside": !model.scope.has(name),
+            "blocked": model.other_keys(name).and_then(blockage),
             "occupancy": model.pool(name).and_then(|pool| pool.occupancy()),
             "job": model.job(name).as_ref().map(facts).unwrap_or_default(),
             "queue": table(&queue, |place| entry(place, model)),
@@ -40,6 +41,12 @@ impl Opened {
 fn table<T>(all: &[T], row: impl Fn(&T) -> Value) -> Value {
     let rows: Vec<_> = all.iter().take(MAX_ROWS).map(row).collect();
     json!({ "more": all.len() - rows.len(), "rows": rows })
+}
+
+/// These keys may be the data of another program, so the page names only one of them.
+fn blockage(keys: &Queue) -> Option<String> {
+    let key = keys.iter().next()?.waiter.key();
+    keys.warning().or_else(|| Some(format!("the key {key} blocks this name until it is deleted or its lease ends")))
 }
 
 fn facts(job: &JobReport) -> Vec<(&'static str, String)> {

@@ -71,6 +71,7 @@ pub(super) fn routes(
         ("/modules/list.js", file(JAVASCRIPT, include_str!("page/modules/list.js"))),
         ("/modules/news.js", file(JAVASCRIPT, include_str!("page/modules/news.js"))),
         ("/modules/opened.js", file(JAVASCRIPT, include_str!("page/modules/opened.js"))),
+        ("/modules/pointer.js", file(JAVASCRIPT, include_str!("page/modules/pointer.js"))),
         ("/news/{after}", get(list_news)),
         ("/news/{after}/name={name}", get(name_news)),
         ("/news/{after}/group={name}", get(group_news)),

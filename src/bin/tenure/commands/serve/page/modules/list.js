@@ -1,6 +1,7 @@
 // The list of all names, with its search and its order.
 
 import { $, attribute, child, content, duration, linkTo, rows, show, text } from "./draw.js";
+import { keysToDraw } from "./pointer.js";
 
 /** @typedef {import("./news.js").Name & { line: number[], counted: number }} Listed */
 
@@ -15,7 +16,7 @@ export const leases = new Map();
 
 const search = /** @type {HTMLInputElement} */ ($("#search"));
 const heads = [...$("#overview").querySelectorAll("th")];
-const view = { search: "", sort: "name", direction: 1, shown: PAGE };
+const view = { search: "", sort: "name", direction: 1, shown: PAGE, scrolled: 0 };
 let now = 0; // the server's time of the last news
 
 /** @param {number[]} counts */
@@ -67,9 +68,16 @@ function addLine(cell) {
 
 /**
  * @param {Element[]} cells
- * @param {Listed} name
+ * @param {string} key
  */
-function drawRow([title, kind, holder, held, lease, waiting, handoffs], name) {
+function drawRow([title, kind, holder, held, lease, waiting, handoffs], key) {
+  const name = names.get(key);
+  title.parentElement?.classList.toggle("gone", !name);
+  if (!name) {
+    text(holder, "(gone)");
+    for (const cell of [held, lease, waiting, handoffs]) text(cell, "");
+    return;
+  }
   content(title, linkTo(name.name, name.group));
   text(kind, name.kind);
   text(holder, heldBy(name));
@@ -79,7 +87,7 @@ function drawRow([title, kind, holder, held, lease, waiting, handoffs], name) {
   drawHandoffs(handoffs, name.line);
 }
 
-export function drawList() {
+function drawList() {
   const wanted = view.search.trim().toLowerCase();
   const found = [...names.values()].filter((name) =>
     [name.name, name.kind, heldBy(name), ...name.keywords].some((part) => part.toLowerCase().includes(wanted)),
@@ -90,19 +98,21 @@ export function drawList() {
     if (a === b) return one.name < other.name ? -1 : 1;
     return a < b ? -view.direction : view.direction;
   });
-  rows($("#overview table"), found.slice(0, view.shown), (name) => name.name, drawRow);
+  const first = found.slice(0, view.shown).map((name) => name.name);
+  const keys = keysToDraw($("#overview tbody"), first).slice(0, view.shown);
+  rows($("#overview table"), keys, String, drawRow);
   for (const head of heads) {
     if (head.dataset.sort === view.sort) attribute(head, "aria-sort", view.direction > 0 ? "ascending" : "descending");
     else head.removeAttribute("aria-sort");
   }
   show($("#empty"), names.size === 0);
-  show($("#overview"), names.size > 0);
+  show($("#overview table"), names.size + keys.length > 0);
   show($("#more"), found.length > view.shown);
   text($("#count"), `${found.length} of ${names.size} names`);
 }
 
 /** @param {import("./news.js").News} news */
-export function learn(news) {
+function learn(news) {
   now = news.time;
   if (news.first) {
     names.clear();
@@ -140,6 +150,17 @@ function changeView(change) {
   } catch {
     // The user has forbidden storage.
   }
+}
+
+/** @param {import("./news.js").News} news */
+export function takeList(news) {
+  const isFirst = !now;
+  learn(news);
+  drawList();
+  if (!isFirst) return;
+  // The browser cannot restore the place, because the list is still empty when the page has loaded.
+  scrollTo(0, view.scrolled);
+  addEventListener("pagehide", () => changeView({ scrolled: -document.body.getBoundingClientRect().top }));
 }
 
 export function startList() {

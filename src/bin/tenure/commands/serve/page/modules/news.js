@@ -79,9 +79,9 @@ export async function follow(subject, take, tell) {
   let heard = Infinity; // when the page asked for the last news, unless it is connecting
   let released = Promise.resolve();
 
-  // A click is lost if its link moves between the press and the release.
+  // A click is lost if its link moves between the press and the click. A finger clicks some time after its release.
   document.addEventListener("pointerdown", () => {
-    released = Promise.race([next("pointerup"), sleep(PRESS)]);
+    released = Promise.race([next("click"), sleep(PRESS)]);
   });
   const pause = () => tell(document.hidden ? "Paused while this tab is hidden" : "Connecting …");
   document.addEventListener("visibilitychange", () => {
@@ -103,13 +103,17 @@ export async function follow(subject, take, tell) {
     const news = await request(`/news/${after}${subject}`).catch(() => null);
     await released;
     if (document.hidden) continue;
-    if (news) {
-      take(news);
-      after = news.time;
-      heard = asked;
+    if (news) heard = asked;
+    try {
+      if (news) take(news);
+      after = news?.time ?? after;
+      if (!news || Date.now() - heard > SILENCE) tell(CUT_OFF);
+      else tell(news.away && `etcd does not answer: ${news.away}`);
+    } catch (error) {
+      // The page may have taken only a part, so it asks for everything again.
+      after = 0;
+      tell(`The page has failed: ${error}; trying again …`);
     }
-    if (!news || Date.now() - heard > SILENCE) tell(CUT_OFF);
-    else tell(news.away && `etcd does not answer: ${news.away}`);
     await sleep(INTERVAL);
   }
 }

@@ -29,6 +29,7 @@ import { $, child, children, content, duration, linkTo, rows, show, text } from 
 /**
  * @typedef {object} Details
  * @property {boolean} is_outside
+ * @property {string | null} blocked
  * @property {string | null} occupancy
  * @property {[string, string][]} job
  * @property {Table<Entry>} queue
@@ -81,9 +82,11 @@ function leaseOf({ lease, remove, remaining, ttl }) {
  * @param {Details} details
  * @param {number} now The server's time.
  */
-export function drawOpened(name, { is_outside, occupancy, job, queue, members, partitions }, now) {
+export function drawOpened(name, { is_outside, blocked, occupancy, job, queue, members, partitions }, now) {
   const isUsed = job.length + queue.rows.length + members.rows.length > 0;
-  show($("#nobody"), !isUsed && !is_outside);
+  show($("#nobody"), !isUsed && !is_outside && !blocked);
+  text($("#blocked"), blocked);
+  show($("#blocked"), Boolean(blocked));
   show($("#outside"), is_outside);
   text($("#occupancy"), occupancy);
   show($("#occupancy"), Boolean(occupancy));
