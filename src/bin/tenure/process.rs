@@ -7,14 +7,17 @@
 //! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
 //! | [`launcher`], [`gate`], [`child`] | How and when does the command start, and how is it watched? |
 //! | [`descendants`], [`steps`], [`stat`], [`reached`] | Which processes belong to the command, and when is each told to end? |
-//! | [`job`], [`terminal`] | When has it ended? Who has the terminal, and what does Ctrl-Z do? |
+//! | [`job`], [`under_hold`], [`ending`] | When has it ended, and how long may its other processes go on? |
+//! | [`control`], [`terminal`] | Who has the terminal, and what does Ctrl-Z do? |
 //! | [`signals`] | Which signals are passed on, and which end `tenure`? |
 //! | [`watchdog`] | When does the command get SIGTERM and SIGKILL? |
 //! | [`kill_helper`] | Who kills it if `tenure` itself is killed or stopped? |
 //! | [`lease_lock`] | Why does no reaper end the lease before that? |
 
 mod child;
+mod control;
 pub(crate) mod descendants;
+mod ending;
 mod gate;
 pub(crate) mod held;
 pub(crate) mod job;
@@ -27,4 +30,5 @@ pub(crate) mod signals;
 mod stat;
 mod steps;
 pub(crate) mod terminal;
+pub(crate) mod under_hold;
 pub(crate) mod watchdog;

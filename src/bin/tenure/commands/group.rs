@@ -29,7 +29,7 @@ pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<
             joined = group.join(value) => joined.map_err(|error| Failure::of(&name, &error))?,
         };
         if !command.is_empty() {
-            return run(&command, signals, output).await;
+            return run(&command, signals).await;
         }
         let object = json!({ "event": "joined", "name": name, "lease": format!("{:x}", session.lease_id()) });
         output.event(format_args!("joined {name}"), &object).await?;
@@ -39,9 +39,9 @@ pub(crate) async fn join(common: &Common, join: Join, output: Output) -> Result<
     .await
 }
 
-async fn run(command: &[OsString], signals: &mut Signals, output: Output) -> Result<Exit, Failure> {
+async fn run(command: &[OsString], signals: &mut Signals) -> Result<Exit, Failure> {
     let group = Descendants::unmarked();
-    let mut job = Job::start(&mut launcher::command(command, &group, None)?, group, None, output)?;
+    let mut job = Job::start(&mut launcher::command(command, &group, None)?, group, None)?;
     job.command_ended(signals).await?;
     Ok(Exit::of(job.finish(signals)?))
 }

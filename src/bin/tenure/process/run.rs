@@ -12,11 +12,13 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
 use super::descendants::Descendants;
+use super::ending::EndCause;
 use super::gate::Gate;
 use super::held::Hold;
-use super::job::{Job, UnderHold};
+use super::job::Job;
 use super::kill_helper::KillHelper;
 use super::signals::Signals;
+use super::under_hold::UnderHold;
 use super::watchdog::{Escalation, KILL_MARGIN, Watchdog, WatchdogConfig};
 use super::{launcher, lease_lock};
 use crate::failure::{Exit, Failure, LOST, OTHER};
@@ -148,7 +150,6 @@ fn start<'a>(
     command: &[OsString],
     lease_dir: Option<&Path>,
     descendants: Descendants,
-    output: Output,
 ) -> io::Result<(Job<'a>, Gate)> {
     let hold = under.hold;
     let token = hold.token().to_string();
@@ -169,7 +170,7 @@ fn start<'a>(
     let (gate, launchers_end) = Gate::new()?;
     let mut command = launcher::command(command, &descendants, Some(&launchers_end))?;
     let _lock = lease_lock::inheritable(lease_dir, hold.lease())?;
-    let job = Job::start(command.envs(env).envs(own), descendants, Some(under), output)?;
+    let job = Job::start(command.envs(env).envs(own), descendants, Some(under))?;
     Ok((job, gate))
 }
 
@@ -195,9 +196,8 @@ async fn watch(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
-    let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after, is_quiet: options.quiet };
-    let (mut job, gate) =
-        start(under, &options.command, lease_dir, descendants, output).map_err(cannot_start("a process"))?;
+    let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after, is_quiet: options.quiet, output };
+    let (mut job, gate) = start(under, &options.command, lease_dir, descendants).map_err(cannot_start("a process"))?;
 
     // The watchdog has its own thread, so it meets the deadline even if this runtime stalls.
     let (escalations, mut done) = unbounded_channel();
@@ -266,8 +266,8 @@ async fn watch(
 
     // If we have cut the work short, the exit code has to say so.
     let was_told = job.processes.end_request().is_some();
-    let was_killed = job.killed.is_some();
-    let was_interrupted = job.is_interrupted;
+    let was_killed = job.was_killed();
+    let was_interrupted = job.end_cause() == Some(EndCause::CtrlC);
     let exit = match Exit::of(job.finish(signals)?) {
         _ if was_interrupted => Exit::by(Signal::INT),
         Exit::SUCCESS if was_killed => Exit::Code(LOST),
