@@ -54,15 +54,20 @@ async fn the_command_has_the_terminal() -> TestResult {
 #[tokio::test]
 async fn ctrl_c_ends_the_script_while_the_processes_of_a_failed_command_end() -> TestResult {
     on_etcd(async |world: &World| {
-        let script = r#"trap \"\" TERM; sleep 600 & exit 3"#;
-        let around = format!("bash -c '{TENURE} lock name -- sh -c \"{script}\"; echo after'");
-        let (mut typing, mut keys) = in_terminal(world, &around)?;
-        while !typing.line().await?.contains("Ctrl-C kills them") {}
-        keys.write_all(b"\x03").await?;
-        while let Some(line) = soon("it ends", typing.lines.next_line()).await? {
-            assert!(!line.contains("after"), "{line}");
+        for (hold, script, note) in [
+            ("lock name", "sleep 600 & exit 3", "waiting up to 10s"),
+            ("elect office value", r#"trap \"\" TERM; sleep 600 & exit 3"#, "Ctrl-C kills them"),
+        ] {
+            let around = format!("bash -c '{TENURE} {hold} -- sh -c \"{script}\"; echo after'");
+            let (mut typing, mut keys) = in_terminal(world, &around)?;
+            while !typing.line().await?.contains(note) {}
+            keys.write_all(b"\x03").await?;
+            while let Some(line) = soon("it ends", typing.lines.next_line()).await? {
+                assert!(!line.contains("after"), "{line}");
+            }
+            typing.ends_with(130).await?;
         }
-        typing.ends_with(130).await
+        Ok(())
     })
     .await
 }

@@ -56,8 +56,8 @@ pub(crate) struct HoldOptions {
     /// outlive CMD are killed, after 30s, and none after a signal to `tenure`.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
-    /// Print nothing about a long wait, a skipped slot, an ignored variable, or what a CMD that fails has left. For
-    /// cron, which mails all output.
+    /// Print nothing about a long wait, a skipped slot, an ignored variable, or what a failed CMD has left, unless
+    /// `tenure` has to end it. For cron, which mails all output.
     #[arg(long)]
     pub(crate) quiet: bool,
     /// The command to run while the lock is held.

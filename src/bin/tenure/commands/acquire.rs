@@ -20,7 +20,7 @@ use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
 use crate::options::{HoldOptions, OnRevocation, WaitOptions};
 use crate::output::{HoldEvent, Output, describe};
-use crate::process::held::Hold;
+use crate::process::held::{Hold, SlotRules};
 use crate::process::run;
 use crate::process::signals::{FORWARDED, Signals};
 
@@ -88,6 +88,8 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         if at_most_once { job.at_most_once() } else { job }
     };
 
+    let rules = SlotRules { period: every, at_most_once };
+
     // A schedule takes the lock anew for each slot, so it has a loop of its own.
     if let Some(period) = every {
         let follow = async |session: &Session, signals: &mut Signals| {
@@ -96,7 +98,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
                 signal = signals.ending() => return Ok(Exit::by(signal)),
                 checked = check_namespace(common, session, &name, None, output) => checked?,
             }
-            schedule::follow(session, schedule, &options, common.lease_dir.as_deref(), signals, output).await
+            schedule::follow(session, schedule, rules, &options, common.lease_dir.as_deref(), signals, output).await
         };
         return in_session(common, for_hold(&options, None)?, TimeLimit::from_now(None), &FORWARDED, follow).await;
     }
@@ -113,7 +115,7 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
         let claiming = async {
             check_namespace(common, &session, &name, (!again).then_some(&*slot), output).await?;
             let slot = job.claim(&slot).await?;
-            Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot))))
+            Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot, rules))))
         };
         match if now { Some(Duration::ZERO) } else { timeout } {
             Some(limit) => {

@@ -1,5 +1,6 @@
 //! The command as a child, in a process group of its own.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::{self, Command, ExitStatus};
@@ -104,6 +105,12 @@ impl Processes {
     /// Returns whether the child is known to ignore `signal`.
     pub(crate) fn ignores(&self, signal: Signal) -> bool {
         Descendant::read(self.id, None).is_some_and(|child| child.ignores(signal))
+    }
+
+    /// Returns the names of those that live, where the system shows them.
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        let living = self.all().as_ref().map(Descendants::living).unwrap_or_default();
+        living.iter().filter_map(Descendant::name).collect()
     }
 
     pub(crate) fn spared(&self) -> Vec<Pid> {

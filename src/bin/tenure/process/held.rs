@@ -2,6 +2,7 @@
 
 use std::future::pending;
 use std::ops::Deref;
+use std::time::Duration;
 
 use tenure::{Election, Guard, Health, Leadership, Loss, Number, Result, Session, Slot};
 
@@ -13,7 +14,15 @@ pub(crate) enum Hold {
     /// A leadership that heeds the priorities of the candidates.
     Ranked(Leadership, Box<Election>),
     Number(Number),
-    Slot(Slot),
+    Slot(Slot, SlotRules),
+}
+
+/// How the slots of a job run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlotRules {
+    /// In a schedule.
+    pub(crate) period: Option<Duration>,
+    pub(crate) at_most_once: bool,
 }
 
 impl Hold {
@@ -41,7 +50,7 @@ impl Hold {
     /// Releases it. For a slot, this records that it has run.
     pub(crate) async fn release(self) -> Result<()> {
         match self {
-            Self::Slot(slot) => slot.done().await,
+            Self::Slot(slot, _) => slot.done().await,
             Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(term) => term.resign().await,
             Self::Ranked(term, election) => {
@@ -61,7 +70,7 @@ impl Deref for Hold {
             Self::Lock(guard) => guard,
             Self::Leadership(term) | Self::Ranked(term, _) => term,
             Self::Number(number) => number,
-            Self::Slot(slot) => slot,
+            Self::Slot(slot, _) => slot,
         }
     }
 }

@@ -127,6 +127,9 @@ impl<'a> Job<'a> {
 
     /// Tells the command's processes to end.
     pub(crate) fn tell(&mut self, signal: Signal) {
+        if let Some(ending) = &self.ending {
+            ending.note_first_request();
+        }
         self.control.tell(signal);
     }
 

@@ -54,20 +54,15 @@ pub(crate) async fn command(
     let ended = watch(session, &hold, options, prepared, on_end, signals, output).await?;
     let hold = Arc::into_inner(hold).expect("the watchdog has ended, and nobody else has the hold");
 
-    // Another process may hold by now, so the command's own exit code does not count.
     if ended.was_lost {
-        match timeout(2 * KILL_MARGIN, hold.lost()).await {
-            Ok(loss) => output.hold_aside(HoldEvent::Lost(loss), &hold),
-            Err(_) => output.note(format_args!("{}: renewed just after the command was killed", hold.name())),
-        }
-        return Ok(Exit::Code(LOST));
+        return Ok(after_loss(&hold, &ended, output).await);
     }
 
     let mut exit = ended.exit;
     // Well-behaved programs return 0 after SIGTERM, however much work is left.
     if exit == Exit::SUCCESS && ended.was_told_to_end {
         let received = signals.told_to_end();
-        if matches!(hold, Hold::Slot(_)) || received.is_none() {
+        if matches!(hold, Hold::Slot(..)) || received.is_none() {
             output
                 .note(format_args!("{}: the command was told to end, so its run does not count as done", hold.name()));
             exit = received.map_or(Exit::Code(LOST), Exit::by);
@@ -75,7 +70,7 @@ pub(crate) async fn command(
     }
 
     match hold {
-        Hold::Slot(slot) if exit != Exit::SUCCESS => {
+        Hold::Slot(slot, _) if exit != Exit::SUCCESS => {
             let preface = if ended.was_told_to_end { "the command was told to end: " } else { "" };
             slot.fail(format!("{preface}exit code {}", exit.code())).await;
             Ok(exit)
@@ -86,9 +81,25 @@ pub(crate) async fn command(
     }
 }
 
+/// Reports the loss, and returns how this process ends. Another process may hold by now, so the command's own exit code
+/// counts only if the command had failed before the deadline passed.
+async fn after_loss(hold: &Hold, ended: &Outcome, output: Output) -> Exit {
+    let name = hold.name();
+    let loss = timeout(2 * KILL_MARGIN, hold.lost()).await.ok();
+    match loss {
+        Some(loss) => output.hold_aside(HoldEvent::Lost(loss), hold),
+        None => output.note(format_args!("{name}: renewed just after the command was killed")),
+    }
+    if !ended.has_failed_in_time {
+        return Exit::Code(LOST);
+    }
+    output.note(format_args!("{name}: the command has failed; killed the processes that it has left"));
+    if matches!(loss, None | Some(Loss::Expired | Loss::Refused)) { ended.exit } else { Exit::Code(LOST) }
+}
+
 /// Tells the status of a job why its command has not started, and passes that `outcome` on.
 async fn not_started(hold: Hold, outcome: Result<Exit, Failure>) -> Result<Exit, Failure> {
-    if let Hold::Slot(slot) = hold {
+    if let Hold::Slot(slot, _) = hold {
         let why = match &outcome {
             Ok(exit) => format!("told to end before the command started: exit code {}", exit.code()),
             Err(failure) => failure.message.clone(),
@@ -101,7 +112,7 @@ async fn not_started(hold: Hold, outcome: Result<Exit, Failure>) -> Result<Exit,
 /// Releases the hold after a command that has ended as `exit` says. Returns how this process ends.
 async fn release(hold: Hold, exit: Exit, signals: &mut Signals, output: Output) -> Result<Exit, Failure> {
     let name = hold.name().to_owned();
-    let records = matches!(hold, Hold::Slot(_));
+    let records = matches!(hold, Hold::Slot(..));
     let (why, exit) = tokio::select! {
         biased;
         released = hold.release() => match released {
@@ -164,7 +175,7 @@ fn start<'a>(
     ];
     let own = match hold {
         Hold::Number(number) => Some(("TENURE_NUMBER", number.get().to_string())),
-        Hold::Slot(slot) => Some(("TENURE_SLOT", slot.id().to_owned())),
+        Hold::Slot(slot, _) => Some(("TENURE_SLOT", slot.id().to_owned())),
         Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
     let (gate, launchers_end) = Gate::new()?;
@@ -182,6 +193,8 @@ fn cannot_start(what: &str) -> impl Fn(io::Error) -> Failure {
 struct Outcome {
     /// How this process ends, unless the hold was lost.
     exit: Exit,
+    /// It has returned an exit code but 0 by itself, while the hold was valid.
+    has_failed_in_time: bool,
     was_lost: bool,
     was_told_to_end: bool,
 }
@@ -218,6 +231,7 @@ async fn watch(
     let note_sigterm =
         || output.note(format_args!("{}: the lease cannot be renewed, sending SIGTERM to the command", hold.name()));
     let mut runs = true;
+    let mut has_failed_in_time = false;
     loop {
         let step = async {
             if runs {
@@ -233,6 +247,7 @@ async fn watch(
                     break;
                 }
                 runs = false;
+                has_failed_in_time = job.end_cause() == Some(EndCause::Failure) && hold.is_valid();
                 on_end();
             }
             asked = &mut requested => {
@@ -275,5 +290,5 @@ async fn watch(
         exit => exit,
     };
     let was_told_to_end = was_told || signals.told_to_end().is_some() || signals.command_interrupted;
-    Ok(Outcome { exit, was_lost, was_told_to_end })
+    Ok(Outcome { exit, has_failed_in_time, was_lost, was_told_to_end })
 }

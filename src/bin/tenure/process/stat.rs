@@ -57,6 +57,12 @@ impl Descendant {
         })
     }
 
+    /// Returns the name that `ps` shows.
+    pub(super) fn name(&self) -> Option<String> {
+        let name = fs::read(format!("/proc/{}/comm", self.id.as_raw_nonzero())).ok()?;
+        Some(String::from_utf8_lossy(&name).trim_end().to_owned())
+    }
+
     /// Process 1 does not count. In a container it can be a `tenure`, and adopts orphans that it has not started.
     pub(crate) fn is_child_of_tenure(&self) -> bool {
         let parent = self.parent.filter(|parent| !parent.is_init());
