@@ -10,6 +10,9 @@ use crate::telemetry::Counted;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     /// etcd acknowledges the renewals.
+    ///
+    /// This does not show that you still lead. A term whose [`ending`](crate::Leadership::ending) has fired in jeopardy
+    /// ends, although the session is safe again.
     Safe,
     /// etcd has acknowledged no renewal for two thirds of the TTL. The session still holds its locks. They are lost at
     /// this deadline, unless a renewal succeeds before.
