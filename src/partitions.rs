@@ -244,7 +244,7 @@ impl Partitions {
     /// Returns which member has which partition, in the order of their numbers.
     ///
     /// If a replica has joined again after a lost lease, and still keeps a lost guard, the partitions of its old lease
-    /// show no holder. Their keys block them until that lease ends.
+    /// show no holder, also in `tenure partitions`. Their keys block them until that lease ends.
     ///
     /// # Errors
     ///
