@@ -3,13 +3,16 @@
 use std::cell::Cell;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::common::{LONG, TestResult, today};
+use crate::common::{LONG, TestResult};
 use tenure::Session;
 use tenure::testing::FakeEtcd;
 use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const LATENCY: Duration = Duration::from_millis(10);
+
+/// The day on which these tests run.
+const SLOT: &str = "1970-01-01";
 
 /// gRPC's code.
 const PERMISSION_DENIED: i32 = 7;
@@ -40,7 +43,7 @@ async fn a_slot_whose_record_has_expired_runs_once_more_although_a_replica_stall
         let (etcd, slow, other) = replicas().await?;
         let runs = Cell::new(0);
         let work = async || runs.set(runs.get() + 1);
-        let run = async |session: &Session| session.once("job").keep(LONG).run(today(), work).await;
+        let run = async |session: &Session| session.once("job").keep(LONG).run(SLOT, work).await;
         run(&other).await?;
         etcd.set_date(UNIX_EPOCH + 2 * LONG);
         let overtake = async {
@@ -61,7 +64,7 @@ async fn at_most_once_holds_whichever_request_is_refused() -> TestResult {
         let work = async || runs.set(runs.get() + 1);
         let replicas = async {
             for session in [&one, &other] {
-                let _ = session.once("job").at_most_once().run(today(), work).await;
+                let _ = session.once("job").at_most_once().run(SLOT, work).await;
             }
         };
         let refuse = async {
@@ -83,7 +86,7 @@ async fn no_slot_is_skipped_because_its_lock_was_lost_before_it_began() -> TestR
             sleep(moment).await;
             stall(&etcd, &one, 2 * LONG).await;
         };
-        let (claimed, ()) = tokio::join!(job.claim(today()), lose);
+        let (claimed, ()) = tokio::join!(job.claim(SLOT), lose);
         assert!(claimed?.is_some(), "lost after {moment:?}");
     }
     Ok(())
@@ -93,13 +96,13 @@ async fn no_slot_is_skipped_because_its_lock_was_lost_before_it_began() -> TestR
 async fn a_record_that_etcd_has_written_stays_although_its_writer_gives_up() -> TestResult {
     for moment in moments() {
         let (etcd, one, other) = replicas().await?;
-        let slot = one.once("job").claim(today()).await?.ok_or("it has run")?;
+        let slot = one.once("job").claim(SLOT).await?.ok_or("it has run")?;
         let before = etcd.revision();
         let _ = timeout(moment, slot.done()).await;
         let is_written = etcd.revision() > before;
         // The clean-up takes a TTL at most.
         sleep(LONG).await;
-        let runs_again = other.once("job").claim(today()).await?.is_some();
+        let runs_again = other.once("job").claim(SLOT).await?.is_some();
         assert!(!(is_written && runs_again), "gave up after {moment:?}");
     }
     Ok(())
@@ -110,7 +113,7 @@ async fn a_record_that_etcd_has_written_stays_although_its_writer_gives_up() -> 
 async fn a_record_is_not_put_on_a_lease_id_that_has_expired() -> TestResult {
     let (etcd, one, other) = replicas().await?;
     let client = etcd.client().await?;
-    let slot = one.once("job").keep(2 * SECOND).claim(today()).await?.ok_or("it has run")?;
+    let slot = one.once("job").keep(2 * SECOND).claim(SLOT).await?.ok_or("it has run")?;
     let before = client.clone().leases().await?;
     let lose_the_grants_reply = async {
         sleep(LATENCY * 3 / 2).await;
@@ -121,7 +124,7 @@ async fn a_record_is_not_put_on_a_lease_id_that_has_expired() -> TestResult {
 
     let is_new = |id: &i64| before.leases().iter().all(|lease| lease.id() != *id);
     etcd.expire(meanwhile?.leases().iter().map(|lease| lease.id()).find(is_new).ok_or("nothing was granted")?);
-    assert!(other.once("job").claim(today()).await?.is_none(), "the slot runs again");
+    assert!(other.once("job").claim(SLOT).await?.is_none(), "the slot runs again");
     Ok(())
 }
 
