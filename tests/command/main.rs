@@ -6,6 +6,7 @@ mod common;
 mod browser;
 mod cli;
 mod cli_groups;
+mod cut_off;
 mod elect;
 mod escaping;
 mod examples;

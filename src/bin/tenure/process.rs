@@ -4,7 +4,7 @@
 //!
 //! | file | question |
 //! |---|---|
-//! | [`run`], [`held`] | What happens between the grant and the release, and what is the exit code? |
+//! | [`run`], [`held`], [`cut_off`] | What happens between the grant and the release, and what is the exit code? |
 //! | [`launcher`], [`gate`], [`child`] | How and when does the command start, and how is it watched? |
 //! | [`descendants`], [`steps`], [`stat`], [`reached`] | Which processes belong to the command, and when is each told to end? |
 //! | [`job`], [`under_hold`], [`ending`] | When has it ended, and how long may its other processes go on? |
@@ -16,6 +16,7 @@
 
 mod child;
 mod control;
+pub(crate) mod cut_off;
 pub(crate) mod descendants;
 mod ending;
 mod gate;

@@ -20,6 +20,7 @@ use crate::connect::SessionOptions;
 use crate::failure::{Exit, Failure, LOST, NOT_FREE, USAGE};
 use crate::options::{HoldOptions, OnRevocation, WaitOptions};
 use crate::output::{HoldEvent, Output, describe};
+use crate::process::cut_off::safe_or_warn;
 use crate::process::held::{Hold, SlotRules};
 use crate::process::run;
 use crate::process::signals::{FORWARDED, Signals};
@@ -268,7 +269,7 @@ pub(super) async fn wait(
 
     match waited {
         Waited::Held(hold) => {
-            hold.safe(session).await.map_err(|loss| Failure::of(name, &loss.into()))?;
+            safe_or_warn(&hold, session, output).await.map_err(|loss| Failure::of(name, &loss.into()))?;
             // Otherwise "waiting" would stay the last line of a log. Without a command, `held` follows.
             if has_told && !options.command.is_empty() && matches!(output, Output::Text) {
                 output.note(format_args!("{name}: the wait is over: holding with token {}", hold.token()));

@@ -8,6 +8,7 @@ use tenure::{Schedule, Session};
 use crate::failure::{Exit, Failure};
 use crate::options::HoldOptions;
 use crate::output::Output;
+use crate::process::cut_off::safe_or_warn;
 use crate::process::held::{Hold, SlotRules};
 use crate::process::run;
 use crate::process::signals::Signals;
@@ -26,7 +27,7 @@ pub(crate) async fn follow(
         let (slot, hold) = tokio::select! {
             biased;
             signal = signals.ending() => return Ok(Exit::by(signal)),
-            next = next(session, &mut schedule, rules) => next?,
+            next = next(session, &mut schedule, rules, output) => next?,
         };
         let name = hold.name().to_owned();
         match run::command(session, hold, options, lease_dir, || (), signals, output).await {
@@ -43,12 +44,17 @@ pub(crate) async fn follow(
 }
 
 /// Waits for a slot that can begin. Returns its name and its hold.
-async fn next(session: &Session, schedule: &mut Schedule<'_>, rules: SlotRules) -> tenure::Result<(String, Hold)> {
+async fn next(
+    session: &Session,
+    schedule: &mut Schedule<'_>,
+    rules: SlotRules,
+    output: Output,
+) -> tenure::Result<(String, Hold)> {
     loop {
         let (_, slot) = schedule.next().await?.expect("a period has no last slot");
         let id = slot.id().to_owned();
         let hold = Hold::Slot(slot, rules);
-        if hold.safe(session).await.is_ok() {
+        if safe_or_warn(&hold, session, output).await.is_ok() {
             return Ok((id, hold));
         }
     }

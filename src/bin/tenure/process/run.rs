@@ -11,6 +11,7 @@ use tenure::{Error, Loss, Session};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
+use super::cut_off::CutOffWarning;
 use super::descendants::Descendants;
 use super::ending::EndCause;
 use super::gate::Gate;
@@ -35,6 +36,7 @@ pub(crate) async fn command(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
+    let warning = CutOffWarning::new(&hold, output);
     let prepared = tokio::select! {
         // What arrives before the command begins is not for the command.
         biased;
@@ -56,6 +58,10 @@ pub(crate) async fn command(
 
     if ended.was_lost {
         return Ok(after_loss(&hold, &ended, output).await);
+    }
+
+    if !ended.was_told_to_end {
+        warning.dismiss();
     }
 
     let mut exit = ended.exit;
