@@ -209,9 +209,11 @@ async fn a_signal_ends_the_wait_and_starts_kill_after() -> TestResult {
 #[tokio::test]
 async fn a_revocation_ends_the_wait() -> TestResult {
     on_etcd(async |world: &World| {
+        let session = world.session().await?;
         let (mut script, failed) = fail_under(world, "lock --on-revocation=term name", LEAVES_A_STEP).await?;
         script.note(WAITING).await?;
-        world.session().await?.mutex("name").request_revocation("test").await?;
+        session.mutex("name").request_revocation("test").await?;
+        script.note("asks you to release it").await?;
         script.note(ENDING).await?;
         script.running.says("TERM").await?;
         assert!(failed.elapsed() < WAIT);
