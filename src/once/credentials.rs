@@ -7,7 +7,7 @@
 const MASK: &str = "***";
 
 /// What a sentence puts after a URL.
-const PUNCTUATION: [char; 9] = ['.', ',', ':', ';', ')', '>', '"', '\'', '`'];
+const PUNCTUATION: [char; 13] = ['.', ',', ':', ';', '!', ')', ']', '}', '>', '"', '\'', '`', '\\'];
 
 /// Returns `text` with `***` in the place of each secret.
 pub(super) fn without_credentials(text: &str) -> String {
@@ -21,7 +21,7 @@ fn without_secrets_of_urls(mut text: &str) -> String {
         let is_in_quotes = text[..start].trim_end_matches(|letter: char| letter.is_alphanumeric()).ends_with('"');
         let mut url = first_word(rest);
         if is_in_quotes {
-            url = url.split('"').next().unwrap_or(url);
+            url = before_closing_quote(url);
         }
         url = url.trim_end_matches(PUNCTUATION);
         masked.push_str(before);
@@ -37,13 +37,20 @@ fn without_secrets_of_urls(mut text: &str) -> String {
     masked + text
 }
 
+/// A quote that a letter follows is a part of a password.
+fn before_closing_quote(word: &str) -> &str {
+    let is_closing = |index: &usize| word[index + 1..].starts_with(PUNCTUATION);
+    word.match_indices('"').map(|(index, _)| index).find(is_closing).map_or(word, |end| &word[..end])
+}
+
 /// Returns what may be shown of the part of a URL after its `://`. Returns `None` if its host may be a part of a
 /// password, as in `app:a/SECRET@db`.
 fn host_of(url: &str) -> Option<String> {
     let (authority, path) = url.split_at(url.find(['/', '?', '#', ';', ',']).unwrap_or(url.len()));
     let (user, host) = authority.rsplit_once('@').map_or(("", authority), |(_, host)| ("***@", host));
     // The colons of an IPv6 address begin no port.
-    let port = host.rsplit(']').next()?.split_once(':').map(|(_, port)| port);
+    let after_address = if host.starts_with('[') { host.split_once(']').map_or("", |(_, rest)| rest) } else { host };
+    let port = after_address.split_once(':').map(|(_, port)| port);
     let may_have_password = port.is_some() || !user.is_empty();
     if port.is_some_and(|port| port.parse::<u16>().is_err()) || may_have_password && path.contains('@') {
         return None;
@@ -109,20 +116,34 @@ mod tests {
             ("http://[::1]", "http://[::1]"),
             ("file:///home/SECRET", "file:///***"),
         ] {
-            for text in ["§", "no answer from §: refused", "for url (§), and for §.", "at '§' for me@example.com"]
-            {
+            for text in [
+                "§",
+                "no answer from §: refused",
+                "for url (§), and for §.",
+                "at '§' for me@example.com",
+                "[§] is down, mail me@example.com",
+                r#"{\"to\":\"§\"}! me@example.com"#,
+            ] {
                 assert_eq!(without_credentials(&text.replace('§', url)), text.replace('§', shown));
             }
         }
         let json = r#"{"url":"postgres://§@db","by":"me@example.com"}"#;
         assert_eq!(without_credentials(&json.replace('§', "app:SECRET")), json.replace('§', "***"));
+        assert_eq!(without_credentials(r#""postgres://app:"SECRET"@db""#), r#""postgres://***@db""#);
     }
 
     #[test]
     fn a_host_that_may_be_a_part_of_a_password_is_masked() {
-        for password in
-            ["a/SECRET", "123/SECRET", "p@ss/SECRET", "2024#SECRET", "/SECRET", "my own SECRET", "a\"SECRET b"]
-        {
+        for password in [
+            "a/SECRET",
+            "123/SECRET",
+            "p@ss/SECRET",
+            "2024#SECRET",
+            "/SECRET",
+            "my own SECRET",
+            "a\"SECRET b",
+            "a]SECRET#b",
+        ] {
             for text in ["no answer from postgres://§: refused", "no answer from \"postgres://§\", twice"] {
                 let url = format!("app:{password}@db/shop");
                 assert_eq!(without_credentials(&text.replace('§', &url)), text.replace('§', "***"));
