@@ -207,6 +207,21 @@ async fn a_signal_ends_the_wait_and_starts_kill_after() -> TestResult {
 }
 
 #[tokio::test]
+async fn a_signal_after_the_failure_has_not_cut_the_command_off() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (mut script, _) = fail_under(world, "once --at-most-once --keep=1h name monday", LEAVES_A_STEP).await?;
+        script.note(WAITING).await?;
+        script.running.signal("-TERM").await?;
+        script.running.says("TERM").await?;
+        script.running.ends_with(7).await?;
+        let notes = script.last_notes().await?;
+        assert!(!notes.contains("cut off"), "{notes}");
+        forget_all(world).await
+    })
+    .await
+}
+
+#[tokio::test]
 async fn a_revocation_ends_the_wait() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
@@ -245,7 +260,7 @@ async fn the_exit_code_stays_if_renewals_fail_during_the_wait() -> TestResult {
             let (mut script, _) = fail_under(world, &line, LEAVES_A_STEP).await?;
             script.note(WAITING).await?;
             detour.link.set(Mode::Freeze);
-            script.note(if policy == "term" { "sending SIGTERM" } else { "killed the processes" }).await?;
+            script.note(if policy == "term" { "SIGTERM to the processes" } else { "killed the processes" }).await?;
             detour.link.set(Mode::Pass);
             script.running.ends_with(7).await
         });

@@ -75,7 +75,7 @@ async fn an_old_slot_runs_with_keep_and_its_record_then_counts_for_all() -> Test
     let slot = "2025-06-30";
     // The refusal does not wait for the lock.
     let other = job.claim("2027-01-01").await?;
-    let error = job.claim(slot).await.err().ok_or("it runs")?.to_string();
+    let error = tokio::time::timeout(DAY, job.claim(slot)).await?.err().ok_or("it runs")?.to_string();
     assert!([slot, "may have run already", "`keep`", "--again"].iter().all(|part| error.contains(part)), "{error}");
     drop(other);
     assert_eq!([outcome(&job.clone().keep(DAY), slot).await?, outcome(&job, slot).await?], ['R', 's']);

@@ -137,6 +137,9 @@ pub(super) async fn next_try(job: &Once, guard: Guard, window: Window, keep: Dur
             .await;
         return Ok(None);
     };
+    if tries >= LEAST_TRIES {
+        tracing::info!(name = guard.name(), slot = id, ?pause, "a slot gets its last try after a pause");
+    }
     guard.run(sleep(pause)).await?;
     let slot = job.open(guard, &id, keep_done, Some(window)).await?;
     slot.write(&try_key(&slot)?, keep).await?;

@@ -235,7 +235,7 @@ async fn watch(
     let mut requested = hold.revocation_requested().fuse();
     let mut outranked = Box::pin(output.when_outranked(hold).fuse());
     let note_sigterm =
-        || output.note(format_args!("{}: the lease cannot be renewed, sending SIGTERM to the command", hold.name()));
+        |whom| output.note(format_args!("{}: the lease cannot be renewed, sending SIGTERM to {whom}", hold.name()));
     let mut runs = true;
     let mut has_failed_in_time = false;
     loop {
@@ -266,7 +266,8 @@ async fn watch(
             _ = &mut lost => watchdog.wake(),
             Some(escalation) = done.recv() => match escalation {
                 Escalation::Nothing => {}
-                Escalation::Asked => note_sigterm(),
+                Escalation::Asked if has_failed_in_time => note_sigterm("the processes that the command has left"),
+                Escalation::Asked => note_sigterm("the command"),
                 // The watchdog has done so before. This reports a failure.
                 Escalation::Killed => job.tell(Signal::KILL),
             },
@@ -282,7 +283,7 @@ async fn watch(
     }
     // A launcher ends so soon after SIGTERM that the loop can miss the report.
     if done.try_recv() == Ok(Escalation::Asked) {
-        note_sigterm();
+        note_sigterm("the command");
     }
 
     // If we have cut the work short, the exit code has to say so.
@@ -295,6 +296,8 @@ async fn watch(
         _ if was_told && escalation == Escalation::Asked => Exit::Code(LOST),
         exit => exit,
     };
-    let was_told_to_end = was_told || signals.told_to_end().is_some() || signals.command_interrupted;
+    let has_signal = signals.told_to_end().is_some() || signals.command_interrupted;
+    // A signal that follows the failure is only for the other processes.
+    let was_told_to_end = was_told || has_signal && !has_failed_in_time;
     Ok(Outcome { exit, has_failed_in_time, was_lost, was_told_to_end })
 }
