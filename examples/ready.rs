@@ -30,7 +30,7 @@ async fn run() -> anyhow::Result<()> {
     let session = tenure::Session::connect(endpoints).await?;
 
     let health = session.health();
-    let ready = async move || if health.borrow().is_safe() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let ready = async move || if health.get().is_safe() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     tokio::spawn(axum::serve(listener, Router::new().route("/ready", get(ready))).into_future());
 
     // A write can fail in an outage of etcd. That ends the term, and the replica campaigns again.

@@ -15,7 +15,7 @@
 //! | way | where the task runs | for what |
 //! |---|---|---|
 //! | `Core::spawn` | on the spare thread, if there is one | what has to go on while a worker blocks |
-//! | `Core::spawn_behind_caller` | on the user's runtime | what has to wait for the caller, or what a caller can block |
+//! | `Core::spawn_behind_caller` | on the user's runtime | what has to wait until the caller waits |
 //! | `tokio::spawn` | where the present task runs | a helper of that task |
 //! | `spawn` of a stored `Handle` | on that runtime | code that has no `Core`, and that any thread may call |
 //!

@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["backoff", "clock", "error", "kind", "length", "name", "numbered", "owner", "printable", "sync", "token"],
     ),
     ("engine", &["engine"]),
-    ("runtime", &["workers"]),
+    ("runtime", &["latest", "workers"]),
     ("telemetry", &["telemetry"]),
     ("connection", &["transport"]),
     ("client", &["client"]),

@@ -76,7 +76,7 @@ fn a_blocked_runtime_costs_an_isolated_session_nothing() -> TestResult {
             let found = client.get(held.key(), None).await?;
             assert_eq!(found.kvs().first().map(|kv| kv.create_revision()), Some(held.token().into()));
             assert!(other.mutex("isolated").try_lock().await.if_free()?.is_none(), "two hold");
-            assert_eq!((*health.borrow(), held.is_valid()), (Health::Safe, true));
+            assert_eq!((health.get(), held.is_valid()), (Health::Safe, true));
             assert!(!held.deadline().has_passed());
             // A deadline that lies would leave it valid when its key is gone.
             starved_is_gone = client.get(starved.key(), None).await?.kvs().is_empty();
@@ -127,18 +127,17 @@ fn the_deadline_passes_though_the_runtime_is_blocked() -> TestResult {
     blocked.wait();
     etcd.pause(0)?;
     outer.block_on(async {
-        let mut health = session.health();
+        let health = session.health();
         let jeopardy = soon("jeopardy", health.wait_for(|health| matches!(health, Health::Jeopardy(_)))).await?;
         assert!(guard.is_valid() || guard.deadline().has_passed());
-        drop(jeopardy);
         let lost = soon("the loss", health.wait_for(|health| matches!(health, Health::Lost(_)))).await?;
-        assert_eq!((*lost, guard.is_valid()), (Health::Lost(Loss::Expired), false));
+        assert_eq!((lost, guard.is_valid()), (Health::Lost(Loss::Expired), false));
         TestResult::Ok(())
     })?;
     etcd.resume(0)?;
     outer.block_on(async {
         // A new lease, which nobody on the runtime had to ask for.
-        let mut health = session.health();
+        let health = session.health();
         soon("a new lease", health.wait_for(|health| *health == Health::Safe)).await.map(drop)
     })?;
     seen.wait();
@@ -246,7 +245,7 @@ async fn an_isolated_session_outlives_the_loss_of_its_lease() -> TestResult {
         let detour = world.detour()?;
         let builder = Session::builder(world.etcd.client().await?).ttl(TTL);
         let session = builder.isolated([&detour.endpoint], connect_options()).open().await?;
-        let mut health = session.health();
+        let health = session.health();
 
         let guard = session.mutex("name").lock().await?;
         world.client().lease_revoke(session.lease_id()).await?;
@@ -280,7 +279,7 @@ async fn bad_endpoints_are_an_error_when_the_session_is_opened() -> TestResult {
         };
         for (endpoints, says) in [(&[][..], "empty"), (&["http://[".to_owned()], "")] {
             let error = open(endpoints).await;
-            let Error::InvalidOption { option: "isolated", reason } = &error else { panic!("{error:?}") };
+            let Error::InvalidOption { option: "isolated", reason, .. } = &error else { panic!("{error:?}") };
             assert!(reason.contains(says), "{reason}");
         }
         let closed = common::port::Port::reserve()?;

@@ -96,7 +96,7 @@ async fn a_blocked_leader_hears_of_jeopardy() -> TestResult {
     let leader = worker.lead_and_block(&session, "e").await;
     etcd.kill(0)?;
     soon("`ending` fires", leader.ending.cancelled()).await;
-    equals("the health", Health::Lost(Loss::Expired), async || *session.health().borrow()).await;
+    equals("the health", Health::Lost(Loss::Expired), async || session.health().get()).await;
     Ok(())
 }
 
@@ -172,7 +172,7 @@ async fn the_end_of_the_runtime_stops_the_renewals_and_releases_nothing() -> Tes
     }
     let outliving = connect(&worker, &etcd, TTL).await?;
     worker.shut_down().await;
-    assert_eq!(*outliving.health().borrow(), Health::Lost(Loss::Closed));
+    assert_eq!(outliving.health().get(), Health::Lost(Loss::Closed));
 
     let mut client = etcd.client().await?;
     for (key, deadline) in holds {
@@ -198,19 +198,14 @@ async fn the_end_of_the_runtime_stops_the_renewals_although_its_worker_hangs() -
 }
 
 #[tokio::test]
-async fn a_borrow_of_the_role_costs_no_lease() -> TestResult {
+async fn the_role_stays_up_to_date_while_the_only_worker_is_blocked() -> TestResult {
     let _counted = THREADS.read().await;
     let (etcd, worker) = (Etcd::start().await?, OneWorker::start());
-    let session = connect(&worker, &etcd, TTL).await?;
-    let guard = session.mutex("lock").lock().await?;
-    let mut role = session.election("e").role();
-    let _borrowed = soon("nobody leads", role.wait_for(|role| *role == Role::Following(None))).await?;
+    let session = connect(&worker, &etcd, LONG).await?;
+    let role = session.election("e").role();
+    let _blocked = worker.block().await;
     let _term = etcd.session(LONG).await?.election("e").campaign("rival").await?;
-    for _ in 0..2 {
-        let deadline = guard.deadline();
-        until("the lease would have ended", async || deadline.has_passed()).await;
-    }
-    assert!(guard.is_valid());
+    soon("it follows", role.wait_for(|role| matches!(role, Role::Following(Some(_))))).await?;
     Ok(())
 }
 
@@ -285,7 +280,7 @@ async fn a_task_that_drops_its_guards_or_gives_up_and_then_blocks_leaves_no_key(
     equals("it has left", 1, async || places("taken").await).await;
     release.send(())?;
     equals("it has released", 0, async || places("first").await + places("second").await).await;
-    assert!(ours.health().borrow().is_safe());
+    assert!(ours.health().get().is_safe());
     Ok(())
 }
 

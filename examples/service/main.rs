@@ -32,9 +32,8 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
-use tenure::{Election, Health, Leadership, Role};
+use tenure::{Election, Health, Latest, Leadership, Role};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
 const USAGE: &str = "usage: service --listen HOST:PORT [--advertise HOST:PORT] | --replicas N [--port FIRST]";
 
@@ -71,9 +70,9 @@ async fn run() -> anyhow::Result<()> {
 #[derive(Clone)]
 struct Replica {
     address: String,
-    health: watch::Receiver<Health>,
+    health: Latest<Health>,
     election: Election,
-    role: watch::Receiver<Role>,
+    role: Latest<Role>,
 }
 
 async fn serve(address: &str, advertised: Option<&str>, ttl: Duration) -> anyhow::Result<()> {
@@ -109,9 +108,7 @@ async fn serve(address: &str, advertised: Option<&str>, ttl: Duration) -> anyhow
 }
 
 async fn ready(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
-    // Copy the value first: while the channel is borrowed, the session cannot update it.
-    let health = *replica.health.borrow();
-    match health {
+    match replica.health.get() {
         Health::Safe => (StatusCode::OK, Json(json!({ "ready": true }))),
         Health::Jeopardy(deadline) => {
             let left = deadline.remaining().as_secs_f64();
@@ -133,8 +130,7 @@ async fn leader(State(replica): State<Replica>) -> (StatusCode, Json<Value>) {
         let leader = json!({ "leader": replica.address, "token": token, "certain_for_seconds": certain });
         return (StatusCode::OK, Json(leader));
     }
-    let role = replica.role.borrow().clone();
-    match role {
+    match replica.role.get() {
         Role::Following(Some(leader)) => {
             let address = String::from_utf8_lossy(leader.value());
             let token = leader.token().to_string();

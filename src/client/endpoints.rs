@@ -9,6 +9,7 @@ use crate::transport::discovery::address;
 /// One address of etcd or several: a string, or an array, slice or `Vec` of strings, also in a `Box`, `Arc` or `Cow`.
 ///
 /// A string may be a list with commas, as in `ETCDCTL_ENDPOINTS`. Spaces and quotes around an address are ignored.
+/// A connection takes 1,000 addresses at most. More are an [`Error::InvalidOption`](crate::Error::InvalidOption).
 ///
 /// # Examples
 ///

@@ -100,7 +100,7 @@ impl Preference {
     /// Announces a candidate's priority whenever its lease has been safe for `probation`, until this is dropped.
     async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
         let core = queue.session().core();
-        let mut health = queue.session().health();
+        let health = queue.session().health();
         // The campaign reports a bad name and a closed session.
         while self.priority > 0
             && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
@@ -183,7 +183,7 @@ impl Preference {
 
 /// Makes the best candidate the next in the queue, before a leader resigns. If that fails, the oldest one leads next.
 pub(super) async fn prepare_resignation(queue: &QueueHandle, term: &Leadership) {
-    if term.is_outranked.load(Ordering::Relaxed) || !queue.session().health().borrow().is_safe() {
+    if term.is_outranked.load(Ordering::Relaxed) || !queue.session().health().get().is_safe() {
         return;
     }
     let limit = TRANSFER_TIMEOUT.min(queue.session().ttl() / 3);

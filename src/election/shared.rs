@@ -42,7 +42,7 @@ impl Shared {
         });
         // The task that follows the role would correct it only after the caller has looked.
         let role = lock(&self.role).upgrade();
-        if let Some(role) = role.filter(|role| is_first && matches!(*role.borrow(), Role::Leading(_))) {
+        if let Some(role) = role.filter(|_| is_first) {
             role.send_if_modified(|role| {
                 let is_leading = matches!(role, Role::Leading(_));
                 if is_leading {

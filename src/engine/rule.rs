@@ -143,20 +143,38 @@ impl Rule {
         }
     }
 
-    /// Returns an error if this place cannot share the queue with such a key. Only semaphores and members of groups
+    /// Returns why this place cannot share the queue with such a key. Only semaphores and members of groups
     /// cannot be mixed with other kinds. Elections state no kind and do not check it.
-    pub(crate) fn mismatch(&self, stated: Option<Stated>) -> Option<Error> {
+    pub(crate) fn mismatch(&self, stated: Option<Stated>) -> Option<Mismatch> {
         let Stated { kind, capacity, .. } = stated?;
         match (kind, self.kind) {
             (Kind::Election, _) | (_, Kind::Election) => None,
             (Kind::Semaphore, Kind::Semaphore) => {
                 let stored = capacity.filter(|stored| *stored != self.permits)?;
-                Some(Error::CapacityMismatch { stored, asked: self.permits })
+                Some(Mismatch::Capacity { stored, asked: self.permits })
             }
             (Kind::Semaphore | Kind::Member, _) | (_, Kind::Semaphore) => {
-                Some(Error::KindMismatch { stored: kind.as_str(), asked: self.kind.as_str() })
+                Some(Mismatch::Kind { stored: kind, asked: self.kind })
             }
             _ => None,
+        }
+    }
+}
+
+/// Why two users cannot share a name.
+pub(crate) enum Mismatch {
+    Kind { stored: Kind, asked: Kind },
+    Capacity { stored: u32, asked: u32 },
+}
+
+impl Mismatch {
+    pub(crate) fn of(self, name: &str) -> Error {
+        let name = name.to_owned();
+        match self {
+            Self::Kind { stored, asked } => {
+                Error::KindMismatch { name, stored: stored.as_str(), asked: asked.as_str() }
+            }
+            Self::Capacity { stored, asked } => Error::CapacityMismatch { name, stored, asked },
         }
     }
 }
@@ -181,12 +199,12 @@ mod tests {
         let semaphore = Rule::semaphore(4, 1);
         let locks = [Rule::MUTEX, Rule::READ, Rule::WRITE];
         for rule in locks {
-            assert!(matches!(mismatch(rule, semaphore), Some(Error::KindMismatch { .. })));
-            assert!(matches!(mismatch(semaphore, rule), Some(Error::KindMismatch { .. })));
+            assert!(matches!(mismatch(rule, semaphore), Some(Mismatch::Kind { .. })));
+            assert!(matches!(mismatch(semaphore, rule), Some(Mismatch::Kind { .. })));
             assert!(locks.iter().all(|other| mismatch(rule, *other).is_none()));
         }
         assert!(mismatch(semaphore, Rule::semaphore(4, 2)).is_none());
         let other = mismatch(semaphore, Rule::semaphore(5, 1));
-        assert!(matches!(other, Some(Error::CapacityMismatch { stored: 5, asked: 4 })));
+        assert!(matches!(other, Some(Mismatch::Capacity { stored: 5, asked: 4 })));
     }
 }

@@ -188,7 +188,7 @@ impl<'a> Runner<'a> {
     /// Starts the task that fires `ending` if renewals fail or a hold ends. The task ends when `ending` has fired.
     fn fire_in_trouble(&self, ending: CancellationToken) {
         let session = &self.guards[0].session;
-        let mut health = session.health();
+        let health = session.health();
         let ended = any_ended(self.guards);
         let on_trouble = self.on_trouble.clone();
         session.core().spawn(async move {
@@ -207,7 +207,7 @@ impl<'a> Runner<'a> {
 
     /// Work that watches the health can see the jeopardy before its `ending` has fired.
     fn has_to_end(&self, ending: &CancellationToken) -> bool {
-        ending.is_cancelled() || !self.guards[0].session.health().borrow().is_safe()
+        ending.is_cancelled() || !self.guards[0].session.health().get().is_safe()
     }
 
     async fn stopped(&self) {

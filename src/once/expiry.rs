@@ -2,7 +2,7 @@
 //!
 //! etcd gives every lease its whole TTL again when it restarts or elects a leader. Both begin a new Raft term.
 //!
-//! 1. A record ends with its lease, or when `expires` has passed by the reader's clock.
+//! 1. A record ends with its lease, or when its time has passed by the reader's clock.
 //! 2. But while etcd is in the term of the grant, and the lease has more than a few seconds left, the lease is right
 //!    and the clock is wrong.
 //! 3. A stored record may lack `kept` or `expires`. If it has neither, it ends only with its lease.
@@ -27,7 +27,8 @@ pub(super) struct RecordValue {
     pub(super) at: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) kept: Option<Retention>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// Only in stored records. It comes before `kept.until`.
+    #[serde(skip_serializing)]
     pub(super) expires: Option<Date>,
 }
 

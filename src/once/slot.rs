@@ -131,7 +131,7 @@ impl Slot {
     async fn put(&self, key: &str, kept: Retention) -> Result<()> {
         let at = self.records.now().unix_time();
         let identity = self.guard.session().identity().to_owned();
-        let value = RecordValue { identity, token: self.token().0, at, kept: Some(kept), expires: Some(kept.until) };
+        let value = RecordValue { identity, token: self.token().0, at, kept: Some(kept), expires: None };
         let value = serde_json::to_string(&value).expect("it is plain data");
         // Writing it twice is harmless.
         let put = || {

@@ -11,6 +11,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::partition::Wanted;
 use super::view::{View, Views};
 use crate::error::{Error, Result};
+use crate::name::Name;
 use crate::session::Core;
 
 /// The partitions of this replica. Dropping it stops all of them, and the task.
@@ -22,6 +23,7 @@ pub(super) struct Share {
 
 struct ShareFollower {
     core: Arc<Core>,
+    name: Arc<Name>,
     /// The number of the replica's key as a member.
     member: u64,
     count: u32,
@@ -37,6 +39,7 @@ impl Share {
         let (given_up, heard) = unbounded_channel();
         let follower = ShareFollower {
             core: core.clone(),
+            name: views.name().clone(),
             member,
             count: views.count(),
             wanted: HashMap::new(),
@@ -83,7 +86,7 @@ impl ShareFollower {
     fn act_on(&mut self, view: &View) -> Result<()> {
         // A member whose key is gone for a moment stays with what it has.
         let Some(me) = view.find((self.core.lease_id(), self.member)) else { return Ok(()) };
-        view.check_count(self.count)?;
+        view.check_count(self.count).map_err(|mismatch| mismatch.of(self.name.as_str()))?;
         for (index, assigned) in (0..).zip(view.assigned()) {
             match self.wanted.get(&index) {
                 None if assigned == Some(me) => {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::assignment::{Claims, assign};
+use crate::engine::rule::Mismatch;
 use crate::engine::value::Value;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::group::MemberInfo;
 use crate::name::{Name, Revision};
 use crate::owner::lease_of;
@@ -70,9 +71,9 @@ impl View {
 
     /// Returns an error if the oldest member of the group divides the work into another number of partitions. Younger
     /// ones do not count: they are about to be refused themselves.
-    pub(super) fn check_count(&self, asked: u32) -> Result<()> {
+    pub(super) fn check_count(&self, asked: u32) -> Result<(), Mismatch> {
         match self.count_of_oldest {
-            Some(stored) if stored != asked => Err(Error::CapacityMismatch { stored, asked }),
+            Some(stored) if stored != asked => Err(Mismatch::Capacity { stored, asked }),
             _ => Ok(()),
         }
     }
@@ -123,6 +124,10 @@ impl Views {
     pub(super) fn new(core: &Arc<Core>, name: Arc<Name>, count: u32) -> Self {
         let watch = ListWatch::over_prefix(core, name.prefix().to_owned());
         Self { watch, name, count, not_before: Instant::now(), joined: 0, act_by: None }
+    }
+
+    pub(super) fn name(&self) -> &Arc<Name> {
+        &self.name
     }
 
     pub(super) fn count(&self) -> u32 {

@@ -80,7 +80,7 @@ async fn ends_session(session: Session, loss: Loss, panic: impl AsyncFnOnce(&Ses
     let asked = timeout(LIMIT, session.mutex("third").lock()).await.expect("an answer");
     assert!(matches!(asked, Err(Error::Closed)), "{asked:?}");
     // The thread of an isolated session may not have come so far yet.
-    let mut health = session.health();
+    let health = session.health();
     let closed = health.wait_for(|health| *health == Health::Lost(Loss::Closed));
     timeout(LIMIT, closed).await.expect("it ends").expect("the session is there");
 }
@@ -121,7 +121,7 @@ async fn a_panic_in_the_renewal_loop_ends_the_session() {
         let _logging = listen(warnings);
         let mut client = session.core().client.lease_client();
         client.revoke(session.lease_id()).await.expect("it stood");
-        let mut health = session.health();
+        let health = session.health();
         let closed = health.wait_for(|health| *health == Health::Lost(Loss::Closed));
         timeout(LIMIT, closed).await.expect("it ends").expect("the session is there");
     })
@@ -135,8 +135,7 @@ async fn a_panic_in_isolated_renewal_ends_the_session() {
     let client = etcd.client().await.expect("it connects");
     let builder = Session::builder(client).ttl(LONG).isolated(etcd.endpoints(), connect_options());
     ends_session(builder.open().await.expect("it opens"), Loss::Revoked, async |session| {
-        let (mut health, waker) = (session.health(), Waker::from(Arc::new(Panics)));
-        health.borrow_and_update();
+        let (mut health, waker) = (session.core().health.subscribe(), Waker::from(Arc::new(Panics)));
         let mut changed = pin!(health.changed());
         assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         let mut client = session.core().client.lease_client();
@@ -226,7 +225,7 @@ async fn a_session_notices_that_the_machine_has_slept() {
     while lease.sent() == granted || etcd.watches() == 0 {
         yield_now().await;
     }
-    let mut health = session.health();
+    let health = session.health();
     completes_after_sleep(
         async move { health.wait_for(|health| *health == Health::Lost(Loss::Expired)).await.is_ok() },
     )

@@ -11,6 +11,7 @@ use super::plan::MEMBER_TIMEOUT;
 pub enum Error {
     /// No etcd is installed.
     #[error("no etcd found: {looked}; {advice}")]
+    #[non_exhaustive]
     NotInstalled {
         /// Where the crate has searched for it.
         looked: String,
@@ -19,6 +20,7 @@ pub enum Error {
     },
     /// A member ended by itself.
     #[error("etcd member {member} ended by itself ({status}); the end of its log:\n{log}")]
+    #[non_exhaustive]
     Exited {
         /// Which member.
         member: usize,
@@ -29,12 +31,14 @@ pub enum Error {
     },
     /// The member does not run: you have killed or stopped it.
     #[error("etcd member {member} is not running")]
+    #[non_exhaustive]
     NotRunning {
         /// Which member.
         member: usize,
     },
     /// Something did not happen in time.
     #[error("timed out after {MEMBER_TIMEOUT:?}, waiting {what}; the end of the log:\n{log}")]
+    #[non_exhaustive]
     TimedOut {
         /// What this waited for.
         what: String,
@@ -43,6 +47,7 @@ pub enum Error {
     },
     /// No metric of the member matches.
     #[error("etcd member {member} has no metric `{name}` with the label `{label}`")]
+    #[non_exhaustive]
     NoMetric {
         /// Which member.
         member: usize,
@@ -53,6 +58,7 @@ pub enum Error {
     },
     /// The operating system or the connection failed.
     #[error("cannot {what}")]
+    #[non_exhaustive]
     Io {
         /// What was tried.
         what: String,

@@ -36,7 +36,7 @@ pub(crate) async fn preferred(worker: Arc<Worker>, mut rng: Rng) {
                 work.sample(&term);
                 sleep(SAMPLE).await;
             }
-            if worker.session.health().borrow().is_safe() && !worker.finish.is_cancelled() {
+            if worker.session.health().get().is_safe() && !worker.finish.is_cancelled() {
                 worker.tried("lead until a higher priority comes", !shutdown.is_cancelled());
             }
         });

@@ -127,7 +127,7 @@ async fn readers_and_permits_share() -> Result<()> {
 
     block!(locks, 9);
     let other = session.semaphore("gpu", 6).acquire().await;
-    assert!(matches!(other, Err(Error::CapacityMismatch { stored: 4, asked: 6 })), "{other:?}");
+    assert!(matches!(other, Err(Error::CapacityMismatch { stored: 4, asked: 6, .. })), "{other:?}");
     drop([one, three]);
     Ok(())
 }
@@ -542,7 +542,7 @@ async fn the_session_recovers_during_the_work_for_jeopardy() -> Result<()> {
             sleep(2 * TTL)
         };
         block!(leases, 2);
-        assert!(guard.is_valid() && session.health().borrow().is_safe());
+        assert!(guard.is_valid() && session.health().get().is_safe());
         Ok(())
     });
     saving.await?
@@ -555,7 +555,7 @@ async fn the_role_changes_while_a_request_is_handled() -> Result<()> {
     let shutdown = CancellationToken::new();
     tokio::spawn(election.clone().run("here", shutdown.clone(), |_| pending()));
     let seen = election.role();
-    let is_leading = move || matches!(*seen.borrow(), tenure::Role::Leading(_));
+    let is_leading = move || matches!(seen.get(), tenure::Role::Leading(_));
     until(&is_leading).await;
     let token = election.term().expect("it leads").token();
     let (_publish, loaded) = watch::channel(Some((token, Arc::new(()))));
@@ -601,7 +601,7 @@ async fn a_leader_serves_only_the_state_that_its_term_has_loaded() -> Result<()>
     for which in ["first", "second"] {
         until(|| election.term().is_some()).await;
         let token = election.term().expect("it leads").token();
-        until(|| *seen.borrow() == tenure::Role::Leading(token)).await;
+        until(|| seen.get() == tenure::Role::Leading(token)).await;
         assert_eq!(request().await, None, "the {which} term serves before it has loaded its state");
 
         MAY_LOAD.notify_one();
@@ -621,7 +621,7 @@ async fn a_leader_that_wakes_from_a_freeze_does_not_serve() -> Result<()> {
     let own_address = "here";
     tokio::spawn(election.clone().run(own_address, CancellationToken::new(), |_| pending()));
     let seen = election.role();
-    until(|| matches!(*seen.borrow(), tenure::Role::Leading(_))).await;
+    until(|| matches!(seen.get(), tenure::Role::Leading(_))).await;
     let token = election.term().expect("it leads").token();
     let (_publish, loaded) = watch::channel(Some((token, Arc::new(()))));
     let request = async || {
@@ -636,7 +636,7 @@ async fn a_leader_that_wakes_from_a_freeze_does_not_serve() -> Result<()> {
     // The first poll moves the clock. An `await` would also let the other tasks run.
     let _ = advance(2 * TTL).now_or_never();
     assert!(election.term().is_none(), "the clock has not moved");
-    assert_eq!(*seen.borrow(), tenure::Role::Leading(token), "a task has run during the freeze");
+    assert_eq!(seen.get(), tenure::Role::Leading(token), "a task has run during the freeze");
     assert!(!request().await, "a former leader serves from its old state");
     Ok(())
 }
@@ -652,7 +652,7 @@ async fn a_request_is_forwarded_only_to_another_address() -> Result<()> {
         let election = etcd.session(TTL).await?.election("scheduler");
         tokio::spawn(election.clone().run(own_address, CancellationToken::new(), |_| pending()));
         let seen = election.role();
-        until(|| matches!(*seen.borrow(), Role::Following(Some(_)))).await;
+        until(|| matches!(seen.get(), Role::Following(Some(_)))).await;
 
         let mut forwarded = None;
         let (_publish, loaded) = watch::channel(None::<(FencingToken, Arc<()>)>);

@@ -538,32 +538,6 @@ async fn monitoring_reads_metrics_json_and_health() -> TestResult {
     .await
 }
 
-/// The page does not use this stream, but scripts do.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_stream_of_events_has_everything_first_and_then_the_changes() -> TestResult {
-    on_etcd(async |world| {
-        let session = session(world, "one").await?;
-        let held = session.mutex("a").lock().await?;
-        let server = Server::start(world).await?;
-        let mut stream = TcpStream::connect(server.address).await?;
-        stream.write_all(b"GET /events HTTP/1.0\r\n\r\n").await?;
-        let mut lines = BufReader::new(stream).lines();
-        let mut next = async || -> TestResult<Value> {
-            loop {
-                if let Some(data) = lines.next_line().await?.ok_or("it has ended")?.strip_prefix("data: ") {
-                    return Ok(serde_json::from_str(data)?);
-                }
-            }
-        };
-        let first = next().await?;
-        assert_eq!((&first["first"], &first["names"][0]["holders"]), (&json!(true), &json!(["one"])));
-        held.unlock().await?;
-        while next().await?["gone"] != json!(["a"]) {}
-        Ok(session.close().await?)
-    })
-    .await
-}
-
 /// etcd may have passwords beside the locks, and whoever connects may ask.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_data_in_etcd_is_not_served() -> TestResult {

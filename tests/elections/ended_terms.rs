@@ -55,7 +55,7 @@ async fn a_transfer_succeeds_only_if_the_leader_still_has_its_key() -> TestResul
 async fn a_role_ends_with_its_term_although_etcd_is_silent() -> TestResult {
     let etcd = FakeEtcd::new();
     let election = etcd.session(LONG).await?.election("office");
-    let mut role = election.role();
+    let role = election.role();
     let shutdown = CancellationToken::new();
     tokio::spawn(election.clone().run("", shutdown.clone(), |_| pending()));
     soon("it leads", role.wait_for(|role| matches!(role, Role::Leading(_)))).await?;

@@ -61,7 +61,7 @@ async fn no_lock_is_taken_under_the_name_of_a_group() -> TestResult {
         let session = world.session().await?;
         let member = session.group("workers").join("a").await?;
         let refused = soon("an answer", session.mutex("workers").lock()).await;
-        assert!(matches!(refused, Err(Error::KindMismatch { stored: "group", asked: "mutex" })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::KindMismatch { stored: "group", asked: "mutex", .. })), "{refused:?}");
         member.leave().await?;
         soon("it is free", session.mutex("workers").lock()).await?.unlock().await?;
         Ok(())

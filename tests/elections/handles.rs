@@ -11,15 +11,16 @@ use tokio_util::sync::CancellationToken;
 async fn a_handle_that_runs_nothing_answers_for_the_run_of_its_session() -> TestResult {
     on_both(async |world: &World| {
         let (session, other) = (world.session().await?, world.session().await?);
-        let mut early = session.election("office").role();
+        let early = session.election("office").role();
         let shutdown = CancellationToken::new();
         let running = tokio::spawn(session.election("office").run("", shutdown.clone(), |_| pending()));
-        let role = soon("it leads", early.wait_for(|role| matches!(role, Role::Leading(_)))).await?.clone();
+        let role = soon("it leads", early.wait_for(|role| matches!(role, Role::Leading(_)))).await?;
 
         let token = session.election("office").term().ok_or("it leads")?.token();
         assert_eq!(role, Role::Leading(token));
         let mut late = session.election("office").role();
-        assert_eq!(*late.borrow(), role);
+        assert_eq!(late.get(), role);
+        assert_eq!(late.next().await, Some(role), "a loop that begins after the election learns of it");
         assert!(session.election("another").term().is_none() && other.election("office").term().is_none());
 
         let mut next = other.election("office").enqueue("").await?;
@@ -42,15 +43,15 @@ async fn of_two_candidates_in_one_session_only_one_leads() -> TestResult {
         let shutdown = CancellationToken::new();
         let leading = tokio::spawn(first.clone().run("", shutdown.clone(), |_| pending()));
         until("it leads", async || first.term().is_some()).await;
-        let mut role = second.role();
+        let role = second.role();
 
         let waiting = tokio::spawn(second.clone().try_run("", shutdown.clone(), |_| pending::<Result<(), ()>>()));
         // Its task has not been polled yet.
         assert!(second.term().is_none());
-        assert_eq!(*role.borrow(), Role::Unknown);
+        assert_eq!(role.get(), Role::Unknown);
         equals("candidates", 2, async || world.keys("office/").await.len()).await;
         assert!(!second.step_down().await? && first.term().is_some());
-        assert_eq!(*role.borrow(), Role::Unknown);
+        assert_eq!(role.get(), Role::Unknown);
 
         assert!(first.step_down().await?);
         soon("the second leads", role.wait_for(|role| matches!(role, Role::Leading(_)))).await?;

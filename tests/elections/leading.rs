@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::common::log::Log;
 use crate::common::{self, DropFlag, TestResult, World, endless, equals, on_etcd, soon};
 use tenure::testing::FakeEtcd;
-use tenure::{Election, Error, Leadership, Loss, Role};
-use tokio::sync::{mpsc, watch};
+use tenure::{Election, Error, Latest, Leadership, Loss, Role};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -20,12 +20,12 @@ async fn heed(term: Arc<Leadership>) {
 }
 
 /// Waits for a role that is like this one, and returns it.
-async fn becomes(role: &mut watch::Receiver<Role>, what: &str, is: impl FnMut(&Role) -> bool) -> Role {
+async fn becomes(role: &Latest<Role>, what: &str, is: impl FnMut(&Role) -> bool) -> Role {
     let found = soon(what, role.wait_for(is)).await;
-    found.expect("the session is open").clone()
+    found.expect("the session is open")
 }
 
-async fn leads(role: &mut watch::Receiver<Role>) -> tenure::FencingToken {
+async fn leads(role: &Latest<Role>) -> tenure::FencingToken {
     let role = becomes(role, "it leads", |role| matches!(role, Role::Leading(_))).await;
     let Role::Leading(token) = role else { unreachable!("waited for") };
     token
@@ -72,18 +72,18 @@ async fn a_try_run_goes_on_after_a_term_that_was_ended_by_others() -> TestResult
             heed(term).await;
             Ok::<(), Infallible>(())
         };
-        let mut role = election.role();
+        let role = election.role();
         let running = tokio::spawn(election.clone().try_run("us", shutdown.clone(), work));
-        let first = leads(&mut role).await;
+        let first = leads(&role).await;
         assert!(election.step_down().await?);
-        let second = becomes(&mut role, "another term", |role| matches!(role, Role::Leading(now) if *now != first));
+        let second = becomes(&role, "another term", |role| matches!(role, Role::Leading(now) if *now != first));
         second.await;
         // The same for a term that is lost.
         let term = election.term().expect("it leads");
         world.client().delete(term.key(), None).await?;
         assert_eq!(soon("it is lost", term.lost()).await, Loss::Deleted);
         let third = |role: &Role| matches!(role, Role::Leading(now) if *now > term.token());
-        becomes(&mut role, "a third term", third).await;
+        becomes(&role, "a third term", third).await;
         shutdown.cancel();
         soon("it ends", running).await???;
         Ok(())
@@ -99,7 +99,10 @@ async fn work_that_panics_resigns_and_is_an_error_that_says_so() -> TestResult {
         let panics = |_| async { panic!("index {} is out of bounds", 7) };
         let ended = soon("it ends", election.clone().run("us", CancellationToken::new(), panics)).await;
         let error = ended.expect_err("it has panicked");
-        assert!(matches!(&error, Error::Panicked { message } if message == "index 7 is out of bounds"), "{error:?}");
+        assert!(
+            matches!(&error, Error::Panicked { message, .. } if message == "index 7 is out of bounds"),
+            "{error:?}"
+        );
         assert!(election.leader().await?.is_none(), "it has resigned before");
 
         // Where the closure itself panics, too.
@@ -129,7 +132,7 @@ async fn a_run_survives_panics_unless_the_next_term_panics_soon() -> TestResult 
         }
     };
     let ended = soon("it ends", election.clone().run("", CancellationToken::new(), work)).await;
-    assert!(matches!(&ended, Err(Error::Panicked { message }) if message == "term 4"), "{ended:?}");
+    assert!(matches!(&ended, Err(Error::Panicked { message, .. }) if message == "term 4"), "{ended:?}");
     assert_eq!(log.written().matches("the work of a leader has panicked").count(), 4);
 
     // There is no next term, and the work may not have saved its state.
@@ -197,32 +200,32 @@ async fn a_leader_steps_down_with_grace_and_stands_again_at_the_back() -> TestRe
 async fn a_role_follows_what_a_replica_is() -> TestResult {
     on_etcd(async |world: &World| {
         let (one, other) = (world.session().await?.election("e"), world.session().await?.election("e"));
-        let (mut ours, mut theirs) = (one.role(), other.role());
-        becomes(&mut ours, "nobody leads", |role| *role == Role::Following(None)).await;
+        let (ours, theirs) = (one.role(), other.role());
+        becomes(&ours, "nobody leads", |role| *role == Role::Following(None)).await;
         let [stop_one, stop_other] = [CancellationToken::new(), CancellationToken::new()];
         let first = tokio::spawn(one.clone().run("one", stop_one.clone(), heed));
-        let token = leads(&mut ours).await;
+        let token = leads(&ours).await;
         let is_one = |role: &Role| matches!(role, Role::Following(Some(leader)) if leader.value() == b"one");
-        becomes(&mut theirs, "it follows", is_one).await;
+        becomes(&theirs, "it follows", is_one).await;
         let second = tokio::spawn(other.clone().run("other", stop_other.clone(), heed));
         equals("both stand", 2, async || one.candidates().await.unwrap().len()).await;
 
         stop_one.cancel();
         soon("it ends", first).await??;
-        assert!(leads(&mut theirs).await > token);
+        assert!(leads(&theirs).await > token);
         let is_other = |role: &Role| matches!(role, Role::Following(Some(leader)) if leader.value() == b"other");
-        becomes(&mut ours, "it follows", is_other).await;
+        becomes(&ours, "it follows", is_other).await;
         stop_other.cancel();
         soon("it ends", second).await??;
-        becomes(&mut ours, "nobody leads", |role| *role == Role::Following(None)).await;
+        becomes(&ours, "nobody leads", |role| *role == Role::Following(None)).await;
 
         // The channel outlives the handle, and not the session.
         let session = world.session().await?;
         let mut role = session.election("e").role();
-        becomes(&mut role, "nobody leads", |role| *role == Role::Following(None)).await;
+        becomes(&role, "nobody leads", |role| *role == Role::Following(None)).await;
         session.close().await?;
-        soon("it closes", async { while role.changed().await.is_ok() {} }).await;
-        assert_eq!(*role.borrow(), Role::Unknown);
+        soon("it closes", async { while role.next().await.is_some() {} }).await;
+        assert_eq!(role.get(), Role::Unknown);
         Ok(())
     })
     .await
@@ -237,7 +240,7 @@ async fn a_replica_that_is_cut_off_leads_no_longer_than_its_deadline() -> TestRe
         let shutdown = CancellationToken::new();
         let (flag, _) = DropFlag::new();
         let mut work = Some(endless(flag));
-        let mut role = election.role();
+        let role = election.role();
         let running = tokio::spawn(election.clone().run("us", shutdown.clone(), move |_| {
             let work = work.take();
             async move {
@@ -246,10 +249,10 @@ async fn a_replica_that_is_cut_off_leads_no_longer_than_its_deadline() -> TestRe
                 }
             }
         }));
-        leads(&mut role).await;
+        leads(&role).await;
         let deadline = election.term().expect("it leads").deadline();
         world.etcd.pause(0)?;
-        becomes(&mut role, "it cannot tell", |role| *role == Role::Unknown).await;
+        becomes(&role, "it cannot tell", |role| *role == Role::Unknown).await;
         assert!(!election.term().is_some_and(|term| term.is_valid()));
         assert!(deadline.has_passed());
         shutdown.cancel();
@@ -268,10 +271,10 @@ async fn a_role_that_nobody_listens_to_costs_nothing_and_can_be_asked_for_again(
         // On the session key.
         equals("watches", 1.0, async || world.watches().await).await;
         for _ in 0..3 {
-            let mut role = election.role();
-            let mut again = election.role();
-            becomes(&mut role, "nobody leads", |role| *role == Role::Following(None)).await;
-            becomes(&mut again, "nobody leads", |role| *role == Role::Following(None)).await;
+            let role = election.role();
+            let again = election.role();
+            becomes(&role, "nobody leads", |role| *role == Role::Following(None)).await;
+            becomes(&again, "nobody leads", |role| *role == Role::Following(None)).await;
             drop((role, again));
             equals("watches", 1.0, async || world.watches().await).await;
         }

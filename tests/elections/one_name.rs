@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
 
-use crate::common::{ByHand, TestResult, World, equals, on_both, soon, until};
+use crate::common::{ByHand, LONG, TestResult, World, equals, on_both, soon, until};
 use futures_util::FutureExt as _;
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Session};
@@ -115,7 +115,7 @@ async fn a_member_uses_its_name_between_its_leases() -> TestResult {
     let session = etcd.session(TTL).await?;
     let _member = session.group(NAME).join("").await?;
     etcd.disconnect(&session);
-    until("the lease is lost", async || matches!(*session.health().borrow(), tenure::Health::Lost(_))).await;
+    until("the lease is lost", async || matches!(session.health().get(), tenure::Health::Lost(_))).await;
     cannot_campaign(&session).await;
     Ok(())
 }
@@ -162,5 +162,22 @@ async fn an_election_is_not_refused_for_a_job_and_ends_its_schedule() -> TestRes
     next.poll_until_quiet().await;
     let _term = election.campaign("").await?;
     is_refused(next.end(), "election").await;
+    Ok(())
+}
+
+/// A replica that tries at each tick would conclude that another one leads.
+#[tokio::test(start_paused = true)]
+async fn a_try_that_the_sessions_own_term_refuses_warns_once() -> TestResult {
+    let (log, _listening) = crate::common::log::Log::of_thread();
+    let etcd = FakeEtcd::new();
+    let (ours, theirs) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
+    let warnings = || log.written().matches("this session leads already").count();
+    let _term = ours.election("e").try_campaign("").await?;
+    assert!(matches!(theirs.election("e").try_campaign("").await, Err(Error::NotFree { .. })));
+    assert_eq!(warnings(), 0);
+    for _ in 0..3 {
+        assert!(matches!(ours.election("e").try_campaign("").await, Err(Error::NotFree { .. })));
+    }
+    assert_eq!(warnings(), 1);
     Ok(())
 }

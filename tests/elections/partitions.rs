@@ -59,7 +59,7 @@ async fn whoever_comes_later_with_another_number_is_refused() -> TestResult {
         work.until(&[("a", 4)]).await;
         let late = Replica::start(world, work, "late", 5).await?;
         let refused = soon("an answer", late.running).await?;
-        assert!(matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 5 })), "{refused:?}");
+        assert!(matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 5, .. })), "{refused:?}");
         work.until(&[("a", 4)]).await;
         a.stop().await?;
         let session = world.session().await?;
@@ -244,7 +244,7 @@ async fn a_replica_stays_in_the_group_until_its_work_has_ended() -> TestResult {
         assert_eq!(group.members().await?.len(), 2);
         let others = session.partitions("indexer", 8).run("", CancellationToken::new(), |_| pending::<()>());
         let refused = soon("it is refused", others).await.unwrap_err();
-        assert!(matches!(refused, Error::CapacityMismatch { stored: 4, asked: 8 }), "{refused}");
+        assert!(matches!(refused, Error::CapacityMismatch { stored: 4, asked: 8, .. }), "{refused}");
         finish.cancel();
         soon("it stops", running).await??;
         assert_eq!(group.members().await?.len(), 1);

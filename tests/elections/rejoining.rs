@@ -56,7 +56,7 @@ impl Replica {
     async fn lose_lease(&self) {
         let lost = self.session.lease_id();
         let has_new_lease = || self.session.lease_id() != lost;
-        let has_no_lease = || matches!(*self.session.health().borrow(), Health::Lost(_));
+        let has_no_lease = || matches!(self.session.health().get(), Health::Lost(_));
         self.proxy.suffer(Sickness { kinds: vec![Requests::Renewals], symptom: Symptom::Silence });
         until("the lease is lost", async || has_no_lease() || has_new_lease()).await;
         self.proxy.suffer(Sickness::default());

@@ -130,7 +130,7 @@ async fn a_forbidden_role_that_keeps_trying_costs_the_others_nothing() -> TestRe
         sees_all(&root, "ours/e", &mut allowed, value..value + 3).await?;
         value += 3;
     }
-    assert_eq!(*role.borrow(), Role::Unknown);
+    assert_eq!(role.get(), Role::Unknown);
     let denial = soon("a denial", session.election("theirs/e").observe().await?.next()).await.unwrap().unwrap_err();
     assert!(denial.to_string().contains("permission denied"), "{denial}");
     let breaks = |name: &str| log.written().contains(&format!("watch broke name=\"{name}\""));

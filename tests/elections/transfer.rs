@@ -251,7 +251,10 @@ async fn whoever_does_not_stand_is_an_error_and_nothing_is_written() -> TestResu
         let before = world.revision().await;
         for nobody in ["x", "leader", ""] {
             let refused = term.transfer_to(nobody).await;
-            assert!(matches!(&refused, Err(Error::NotACandidate { identity }) if identity == nobody), "{refused:?}");
+            assert!(
+                matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == nobody),
+                "{refused:?}"
+            );
         }
         assert_eq!(world.revision().await, before);
         term.verify().await?;
@@ -276,7 +279,7 @@ async fn another_client_in_the_way_is_an_error_and_nothing_is_written() -> TestR
         let [c] = stand(world, "e", ["c"]).await?;
         let (before, revision) = (election.candidates().await?, world.revision().await);
         let refused = term.transfer_to("c").await;
-        let Err(Error::CannotBeAsked { identity }) = refused else { panic!("{refused:?}") };
+        let Err(Error::CannotBeAsked { identity, .. }) = refused else { panic!("{refused:?}") };
         assert_eq!(identity, before[2].identity());
         assert_eq!((election.candidates().await?, world.revision().await), (before.clone(), revision));
         term.verify().await?;
@@ -326,7 +329,7 @@ async fn a_dead_candidate_in_the_way_is_an_error_and_nobody_moves() -> TestResul
             equals("answers", 1, async || world.keys("~session/consent/").await.len()).await;
             world.client().put("~session/transfer/e/0-0", "noise", None).await.expect("etcd is there");
         });
-        assert!(matches!(&refused, Err(Error::CannotBeAsked { identity }) if identity == "dead"), "{refused:?}");
+        assert!(matches!(&refused, Err(Error::CannotBeAsked { identity, .. }) if identity == "dead"), "{refused:?}");
         world.client().delete("~session/transfer/e/0-0", None).await?;
         all_is_taken_away(world).await;
         assert_eq!(tokens(&election).await?, before);
@@ -352,7 +355,7 @@ async fn a_ticket_gives_way_while_it_is_awaited_and_keeps_its_place_otherwise() 
         equals("candidates", 3, async || order(&election).await.unwrap().len()).await;
         let [c] = stand(world, "e", ["c"]).await?;
         let refused = soon("the transfer", term.transfer_to("c")).await;
-        assert!(matches!(&refused, Err(Error::CannotBeAsked { identity }) if identity == "ticket"), "{refused:?}");
+        assert!(matches!(&refused, Err(Error::CannotBeAsked { identity, .. }) if identity == "ticket"), "{refused:?}");
         assert_eq!(order(&election).await?, ["leader", "ticket", "limited", "c"]);
         all_is_taken_away(world).await;
 
@@ -411,7 +414,7 @@ async fn a_named_candidate_that_goes_meanwhile_is_an_error_and_nobody_moves() ->
         c.session.close().await?;
         let slow = tokio::spawn(async move { slow.granted().await });
         let refused = soon("the transfer", transfer).await?;
-        assert!(matches!(&refused, Err(Error::NotACandidate { identity }) if identity == "c"), "{refused:?}");
+        assert!(matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == "c"), "{refused:?}");
         assert_eq!(tokens(&election).await?, before[..2]);
         all_is_taken_away(world).await;
         term.verify().await?;
@@ -443,7 +446,7 @@ async fn a_named_candidate_that_goes_when_all_have_agreed_is_an_error_and_the_te
         c.session.close().await?;
         let slow = tokio::spawn(async move { slow.granted().await });
         let refused = soon("the transfer", transfer).await?;
-        assert!(matches!(&refused, Err(Error::NotACandidate { identity }) if identity == "c"), "{refused:?}");
+        assert!(matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == "c"), "{refused:?}");
         term.verify().await?;
         all_is_taken_away(world).await;
         assert_eq!(order(&election).await?, ["leader", "slow"]);

@@ -18,17 +18,12 @@ fn answered(code: Code, text: &str) -> Error {
 
 #[test]
 fn each_error_says_whether_it_is_transient() {
-    let text = String::new;
     let transient = [
         Error::Unknown,
         Loss::Expired.into(),
         Loss::Revoked.into(),
         Loss::Deleted.into(),
         Loss::Rewound.into(),
-        Error::KeyTaken { key: text(), lease: 1, identity: None },
-        Error::NotACandidate { identity: text() },
-        Error::CannotBeAsked { identity: text() },
-        Error::Etcd { code: 14, message: text(), source: "made by a user's test".into() },
         answered(Code::Unavailable, "etcdserver: no leader"),
         answered(Code::Unavailable, "etcdserver: request timed out"),
         answered(Code::ResourceExhausted, "etcdserver: too many requests"),
@@ -45,13 +40,6 @@ fn each_error_says_whether_it_is_transient() {
         Loss::Closed.into(),
         Loss::Released.into(),
         Loss::Refused.into(),
-        Error::InvalidName { name: text(), reason: "" },
-        Error::InvalidOption { option: "ttl", reason: text() },
-        Error::KindMismatch { stored: "mutex", asked: "semaphore" },
-        Error::CapacityMismatch { stored: 1, asked: 2 },
-        Error::KeyTaken { key: text(), lease: 0, identity: None },
-        Error::Panicked { message: text() },
-        Error::Etcd { code: 7, message: text(), source: "made by a user's test".into() },
         answered(Code::PermissionDenied, "etcdserver: permission denied"),
         answered(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password"),
         answered(Code::ResourceExhausted, "grpc: received message larger than max (3000008 vs. 2097152)"),

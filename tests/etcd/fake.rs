@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use tenure::etcd_client::{Client, GetOptions, GetResponse, PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
-use tenure::{Error, Health, Loss, Observation, Result};
+use tenure::{Error, Health, Latest, Loss, Observation, Result};
 use tokio::runtime::Builder;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
 use tokio_util::sync::CancellationToken;
@@ -64,7 +63,7 @@ async fn a_holder_that_is_cut_off_loses_before_the_next_one_holds() -> Result<()
 
     let cut = Instant::now();
     etcd.disconnect(&first);
-    let mut health = first.health();
+    let health = first.health();
     assert!(health.wait_for(|health| matches!(health, Health::Jeopardy(_))).await.is_ok());
     assert!(guard.is_valid());
     assert_eq!(guard.lost().await, Loss::Expired);
@@ -425,11 +424,11 @@ async fn a_transaction_that_reads_a_compacted_revision_fails_at_once() -> Result
 }
 
 /// Reads the health whenever anything is logged.
-struct AsksHealth(watch::Receiver<Health>);
+struct AsksHealth(Latest<Health>);
 
 impl<S: Subscriber> Layer<S> for AsksHealth {
     fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
-        drop(self.0.borrow());
+        let _ = self.0.get();
     }
 }
 
@@ -437,7 +436,7 @@ impl<S: Subscriber> Layer<S> for AsksHealth {
 async fn a_subscriber_may_ask_for_the_health_when_it_changes() -> Result<()> {
     let etcd = FakeEtcd::new();
     let session = etcd.session(TTL).await?;
-    let mut health = session.health();
+    let health = session.health();
     let _subscriber = tracing_subscriber::registry().with(AsksHealth(health.clone())).set_default();
     etcd.freeze();
     health.wait_for(|health| matches!(health, Health::Jeopardy(_))).await.expect("the session lives");

@@ -237,7 +237,7 @@ async fn a_renewal_that_the_proxy_could_not_make_extends_no_hold() -> TestResult
             let believed = session.deadline().remaining();
             assert!(believed.as_secs().cast_signed() <= lives.max(0), "{believed:?} instead of {lives} s");
         }
-        sessions.iter().all(|session| !session.health().borrow().is_safe())
+        sessions.iter().all(|session| !session.health().get().is_safe())
     };
     until("all sessions know", are_in_jeopardy).await;
     let log = String::from_utf8(log.0.lock().unwrap().clone())?;

@@ -213,7 +213,7 @@ async fn whatever_follows_etcd_tells_of_a_refused_login() -> TestResult {
     let give = async |password: &str| session.client().update_user(Some(("user".into(), password.into()))).await;
     // An observer ends after one TTL, which for a viewer is 10 s.
     let mut leaders = Viewer::new(session.client()).observe("ours/e").await?;
-    let mut role = session.election("ours/e").role();
+    let role = session.election("ours/e").role();
     let mut members = session.group("ours/g").observe().await?;
     soon("nobody leads", leaders.next()).await.unwrap()?;
     soon("no members", members.next()).await.unwrap()?;

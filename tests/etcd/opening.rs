@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 async fn a_session_and_its_holds_tell_what_they_stand_on() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
-        assert!(session.health().borrow().is_safe());
+        assert!(session.health().get().is_safe());
         let term = session.election("opening/accessors").campaign("here").await?;
         assert_eq!(term.lease(), session.lease_id());
         let candidates = session.election("opening/accessors").candidates().await?;
@@ -22,7 +22,7 @@ async fn a_session_and_its_holds_tell_what_they_stand_on() -> TestResult {
         assert_eq!(found.kvs()[0].value(), b"here");
         term.resign().await?;
         session.close().await?;
-        assert!(!session.health().borrow().is_safe());
+        assert!(!session.health().get().is_safe());
         Ok(())
     })
     .await

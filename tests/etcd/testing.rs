@@ -52,7 +52,7 @@ async fn a_cluster_survives_a_crash_of_its_leader_and_takes_it_back() -> TestRes
 
     etcd.kill(first)?;
     assert_eq!(etcd.pid(first), None);
-    assert!(matches!(etcd.kill(first), Err(Error::NotRunning { member }) if member == first));
+    assert!(matches!(etcd.kill(first), Err(Error::NotRunning { member, .. }) if member == first));
     let second = etcd.leader().await?;
     assert_ne!(second, first);
     etcd.member_client(second).await?.put("key", "between", None).await?;
@@ -144,7 +144,7 @@ async fn a_member_stops_in_good_order_even_when_paused() -> TestResult {
     etcd.pause(0)?;
     etcd.stop(0).await?;
     assert_eq!(etcd.pid(0), None);
-    assert!(matches!(etcd.pause(0), Err(Error::NotRunning { member: 0 })));
+    assert!(matches!(etcd.pause(0), Err(Error::NotRunning { member: 0, .. })));
     etcd.restart(0).await?;
     let found = etcd.client().await?.get("key", None).await?;
     assert_eq!(found.kvs()[0].value(), b"value");

@@ -37,7 +37,7 @@ async fn closing_tells_those_who_hold_and_takes_everything_along() -> TestResult
         assert!(matches!(soon("the wait ends", waiting).await?, Err(Error::Closed)));
         assert!(matches!(soon("the wait ends", ticket.granted()).await, Err(Error::Closed)));
         assert!(!guard.is_valid() && guard.deadline().has_passed() && session.deadline().has_passed());
-        assert_eq!(*session.health().borrow(), Health::Lost(Loss::Closed));
+        assert_eq!(session.health().get(), Health::Lost(Loss::Closed));
         let guard = Arc::into_inner(guard).expect("its work is dropped");
         assert!(matches!(guard.unlock().await, Err(Error::Lost(Loss::Closed))));
         Ok(())
@@ -108,7 +108,7 @@ async fn a_closed_session_stays_closed_for_all_clones() -> TestResult {
             assert!(matches!(soon("an answer", mutex.try_lock_for(common::LIMIT)).await, Err(Error::Closed)));
             assert!(matches!(soon("an answer", mutex.enqueue()).await, Err(Error::Closed)));
         }
-        assert_eq!(*health.borrow(), Health::Lost(Loss::Closed));
+        assert_eq!(health.get(), Health::Lost(Loss::Closed));
         assert_eq!(clone.lease_id(), lease, "a closed session asks for no lease");
         assert_eq!(world.revision().await, before);
         Ok(())
@@ -123,9 +123,9 @@ async fn a_session_closed_while_it_asks_for_a_lease_leaves_none() -> TestResult 
         for n in 0..40 {
             let session = world.session().await?;
             let mut health = session.health();
-            health.borrow_and_update();
+            health.next().await;
             world.client().lease_revoke(session.lease_id()).await?;
-            soon("the loss", health.changed()).await?;
+            soon("the loss", health.next()).await;
             // Now it asks for the next. Closed, or dropped, somewhere on the way.
             sleep(Duration::from_micros(n / 2 * 100)).await;
             if n % 2 == 0 {
@@ -256,7 +256,7 @@ fn a_session_that_outlives_its_runtime_is_closed() -> TestResult {
         assert!(matches!(soon("an answer", ticket.granted()).await, Err(Error::Closed)));
         assert!(matches!(soon("an answer", session.mutex("other").lock()).await, Err(Error::Closed)));
         assert!(matches!(soon("an answer", session.mutex("other").try_lock()).await, Err(Error::Closed)));
-        equals("the health", Health::Lost(Loss::Closed), async || *session.health().borrow()).await;
+        equals("the health", Health::Lost(Loss::Closed), async || session.health().get()).await;
         soon("it is closed", session.close()).await?;
         drop((guard, ticket, term, session));
         let session = etcd.session(Duration::from_secs(2)).await?;
@@ -301,7 +301,7 @@ async fn dropping_the_last_handle_revokes_the_lease() -> TestResult {
         drop(mutex);
         equals("leases", Vec::new(), async || world.leases().await).await;
         equals("keys", Vec::<String>::new(), async || world.keys("").await).await;
-        until("it is closed", async || *health.borrow() == Health::Lost(Loss::Closed)).await;
+        until("it is closed", async || health.get() == Health::Lost(Loss::Closed)).await;
         Ok(())
     })
     .await

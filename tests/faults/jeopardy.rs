@@ -48,7 +48,7 @@ async fn a_leader_elected_in_jeopardy_keeps_its_term_and_starts_when_renewals_pa
         let leader = async || before.election("name").leader().await.ok().flatten();
         until("it is elected", async || leader().await.is_some_and(|leader| leader.value() == b"after")).await;
         let elected = leader().await.map(|leader| leader.token());
-        assert_eq!((starts.load(Ordering::SeqCst), after.health().borrow().is_safe()), (0, false));
+        assert_eq!((starts.load(Ordering::SeqCst), after.health().get().is_safe()), (0, false));
 
         detour.link.set(Mode::Pass);
         equals("it has started", 1, async || starts.load(Ordering::SeqCst)).await;
@@ -113,15 +113,35 @@ async fn the_warning_names_the_endpoint_the_cause_and_what_follows() -> TestResu
     Ok(())
 }
 
-/// `if let Health::Safe = *health.borrow() { work().await }` keeps the channel locked during the work.
+/// A borrow of the value would keep the session from updating it.
 #[tokio::test(start_paused = true)]
-async fn a_borrow_of_the_health_does_not_stop_the_renewals() -> TestResult {
-    let session = FakeEtcd::new().session(TTL).await?;
+async fn work_in_an_arm_of_the_health_does_not_stop_the_session() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let session = etcd.session(TTL).await?;
     let (guard, health) = (session.mutex("name").lock().await?, session.health());
-    if let Health::Safe = *health.borrow() {
+    if let Health::Safe = health.get() {
+        etcd.freeze();
+        health.wait_for(|now| !now.is_safe() && *now == health.get()).await?;
+        etcd.resume();
         tokio::time::sleep(2 * TTL).await;
     }
-    assert!(guard.is_valid());
+    assert!(guard.is_valid() && health.get().is_safe());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_health_begins_with_its_present_value_and_ends_with_the_session() -> TestResult {
+    let session = FakeEtcd::new().session(TTL).await?;
+    let mut health = session.health();
+    assert_eq!(health.next().await, Some(Health::Safe));
+    assert!(tokio::time::timeout(TTL, health.next()).await.is_err(), "nothing has changed");
+    assert_eq!(health.clone().next().await, Some(Health::Safe));
+
+    session.close().await?;
+    let closed = Health::Lost(tenure::Loss::Closed);
+    assert_eq!([health.next().await, health.next().await, health.next().await], [Some(closed), None, None]);
+    assert!(matches!(health.wait_for(Health::is_safe).await, Err(tenure::Error::Closed)));
+    assert_eq!((health.wait_for(|now| !now.is_safe()).await?, health.get()), (closed, closed));
     Ok(())
 }
 
@@ -133,7 +153,7 @@ async fn a_reply_that_is_too_late_does_not_end_jeopardy() -> TestResult {
     let lease = session.lease_id();
     tokio::time::sleep(TTL).await;
     etcd.latency(TTL * 7 / 20);
-    let mut health = session.health();
+    let health = session.health();
     soon("jeopardy", health.wait_for(|health| matches!(health, Health::Jeopardy(_)))).await?;
 
     let safe = tokio::time::timeout(3 * TTL, health.wait_for(Health::is_safe)).await.is_ok();

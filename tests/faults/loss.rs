@@ -56,7 +56,7 @@ impl Held {
 
 /// The session has a lease again, by itself, and can lock.
 async fn recovers(session: &Session, lost: i64) -> TestResult {
-    until("a new lease", async || session.lease_id() != lost && *session.health().borrow() == Health::Safe).await;
+    until("a new lease", async || session.lease_id() != lost && session.health().get() == Health::Safe).await;
     assert!(!session.deadline().has_passed());
     let guard = soon("the lock is free", session.mutex("name").lock()).await?;
     assert!(guard.key().contains(&format!("{:x}-", session.lease_id())));
@@ -340,18 +340,16 @@ async fn health_goes_from_safe_to_jeopardy_to_lost_and_back() -> TestResult {
     on_both(async |world: &World| {
         let session = world.etcd.session(Duration::from_secs(5)).await?;
         let mut health = session.health();
-        assert_eq!(*health.borrow_and_update(), Health::Safe);
+        assert_eq!(health.next().await, Some(Health::Safe));
         world.etcd.pause(0)?;
-        soon("jeopardy", health.changed()).await?;
-        let Health::Jeopardy(deadline) = *health.borrow_and_update() else { panic!("{:?}", *health.borrow()) };
+        let next = soon("jeopardy", health.next()).await;
+        let Some(Health::Jeopardy(deadline)) = next else { panic!("{next:?}") };
         assert_eq!(deadline, session.deadline());
         assert!(!deadline.has_passed());
-        soon("the loss", health.changed()).await?;
-        assert_eq!(*health.borrow_and_update(), Health::Lost(Loss::Expired));
+        assert_eq!(soon("the loss", health.next()).await, Some(Health::Lost(Loss::Expired)));
         assert!(deadline.has_passed());
         world.etcd.resume(0)?;
-        soon("a new lease", health.changed()).await?;
-        assert_eq!(*health.borrow_and_update(), Health::Safe);
+        assert_eq!(soon("a new lease", health.next()).await, Some(Health::Safe));
         Ok(())
     })
     .await
@@ -363,7 +361,7 @@ async fn jeopardy_that_passes_before_the_deadline_costs_no_hold() -> TestResult 
     on_both(async |world: &World| {
         let session = world.etcd.session(Duration::from_secs(9)).await?;
         let guard = session.mutex("name").lock().await?;
-        let mut health = session.health();
+        let health = session.health();
         world.etcd.pause(0)?;
         soon("jeopardy", health.wait_for(|health| matches!(health, Health::Jeopardy(_)))).await?;
         world.etcd.resume(0)?;

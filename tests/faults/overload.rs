@@ -62,7 +62,7 @@ async fn a_session_asks_for_no_second_stream_while_the_first_renews_in_time() ->
     etcd.latency(Duration::ZERO);
     sleep(10 * ttl).await;
 
-    assert!(session.health().borrow().is_safe());
+    assert!(session.health().get().is_safe());
     let mut client = etcd.client().await?;
     let mut refusals_left = 0;
     while client.get("key", None).await.is_err() {

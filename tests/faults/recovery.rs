@@ -35,7 +35,7 @@ async fn a_late_lease_is_renewed_and_used() -> TestResult {
     assert!(left >= TTL / 2 - TTL / 50 && left <= TTL - 3 * SECOND, "{left:?} are left");
     let lease = session.lease_id();
     sleep(6 * TTL).await;
-    assert!(session.lease_id() == lease && session.health().borrow().is_safe());
+    assert!(session.lease_id() == lease && session.health().get().is_safe());
     Ok(())
 }
 
@@ -99,7 +99,7 @@ async fn a_replica_does_not_follow_its_own_key_of_a_lost_lease() -> TestResult {
         etcd.latency(Duration::from_millis(5));
         let session = etcd.session(TTL).await?;
         let election = session.election("name");
-        let mut role = election.role();
+        let role = election.role();
         tokio::spawn(election.run("own address", CancellationToken::new(), |_| pending()));
         soon("it leads", role.wait_for(|role| matches!(role, Role::Leading(_)))).await?;
         // The role's observer sees the key meanwhile.
@@ -111,7 +111,7 @@ async fn a_replica_does_not_follow_its_own_key_of_a_lost_lease() -> TestResult {
 
         etcd.restart();
         let knows_a_leader = |role: &Role| matches!(role, Role::Leading(_) | Role::Following(Some(_)));
-        let next = soon("a leader", role.wait_for(knows_a_leader)).await?.clone();
+        let next = soon("a leader", role.wait_for(knows_a_leader)).await?;
         assert!(matches!(next, Role::Leading(_)), "{next:?} after {outage:?}");
         session.close().await?;
     }

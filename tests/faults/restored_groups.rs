@@ -386,10 +386,10 @@ async fn a_role_knows_a_leader_with_the_token_of_its_own_last_term() -> TestResu
         let (one, other) = (world.session().await?, world.session().await?);
         write(world, 100).await?;
         let (election, shutdown) = (one.election("office"), CancellationToken::new());
-        let mut role = election.role();
+        let role = election.role();
         let work = |term: Arc<Leadership>| async move { term.ending().cancelled().await };
         let running = tokio::spawn(election.run("one", shutdown.clone(), work));
-        let leads = soon("it leads", role.wait_for(|role| matches!(role, Role::Leading(_)))).await?.clone();
+        let leads = soon("it leads", role.wait_for(|role| matches!(role, Role::Leading(_)))).await?;
         let Role::Leading(token) = leads else { return Err("it leads".into()) };
         shutdown.cancel();
         soon("it ends", running).await??;

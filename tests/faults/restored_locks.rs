@@ -366,7 +366,7 @@ async fn a_restart_at_the_deadline_is_no_rewind() -> TestResult {
         sleep(session.deadline().remaining() - Duration::from_millis(seed * 4)).await;
         etcd.jitter(Duration::from_millis(400), seed);
         etcd.restart();
-        let mut health = session.health();
+        let health = session.health();
         let rewound = health.wait_for(|health| matches!(health, Health::Lost(Loss::Rewound)));
         assert!(timeout(ttl, rewound).await.is_err(), "{seed}");
     }

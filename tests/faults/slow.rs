@@ -23,8 +23,8 @@ async fn lives(session: &Session, time: Duration) -> TestResult<u32> {
     let (begun, mut jeopardies) = (Instant::now(), 0);
     while begun.elapsed() < time {
         let left = time.saturating_sub(begun.elapsed());
-        if tokio::time::timeout(left, health.changed()).await.is_ok() {
-            match *health.borrow() {
+        if let Ok(Some(now)) = tokio::time::timeout(left, health.next()).await {
+            match now {
                 Health::Safe => {}
                 Health::Jeopardy(_) => jeopardies += 1,
                 Health::Lost(loss) => return Err(format!("lost after {:?}: {loss}", begun.elapsed()).into()),

@@ -187,7 +187,7 @@ async fn a_lease_that_is_refused_for_good_is_an_error_at_once() -> TestResult {
         let mut root = client_as(world, "root", "root").await?;
         root.user_change_password("user", "new").await?;
         root.lease_client().revoke(session.lease_id()).await?;
-        until("it is lost", async || !session.health().borrow().is_safe()).await;
+        until("it is lost", async || !session.health().get().is_safe()).await;
         let error = soon("an answer", session.mutex("ours/name").lock()).await.unwrap_err();
         assert!(error.to_string().contains("authentication failed"), "{error:?}");
         root.user_change_password("user", "user").await?;
@@ -394,7 +394,7 @@ async fn a_role_is_known_again_once_the_election_may_be_read_again() -> TestResu
         let (detour, leading) = (world.detour()?, session_as(world, "root").await?);
         let watching = session_over(&detour).await?;
         let term = leading.election("ours/office").campaign("leader").await?;
-        let mut role = watching.election("ours/office").role();
+        let role = watching.election("ours/office").role();
         let follows = |role: &Role| matches!(role, Role::Following(Some(_)));
         soon("it follows", role.wait_for(follows)).await?;
         permit(world, PermissionType::Write, "ours/").await?;

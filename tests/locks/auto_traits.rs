@@ -40,6 +40,7 @@ fn handles_can_be_cloned_and_shared() {
     handle::<Leader>();
     handle::<Observation>();
     handle::<Role>();
+    handle::<tenure::Latest<Role>>();
     handle::<NumberPool>();
     handle::<Once>();
     handle::<Viewer>();
@@ -106,6 +107,8 @@ fn a_request_for_revocation_is_an_unpin_future() {
 fn observations_are_an_unpin_stream() {
     fn check<T: Stream<Item = tenure::Result<I>> + Debug + Send + Unpin + 'static, I>() {}
     check::<Observations, Observation>();
+    fn latest<S: Stream<Item = Health> + Unpin + Send + Sync>() {}
+    latest::<tenure::Latest<Health>>();
     check::<Members, Vec<MemberInfo>>();
 }
 

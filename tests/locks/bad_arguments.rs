@@ -136,3 +136,54 @@ async fn where_nobody_answers_the_error_comes_within_the_time_limit() -> TestRes
     }
     Ok(())
 }
+
+/// etcd is away, so a call that sent a request would not return at once.
+#[tokio::test(start_paused = true)]
+async fn more_than_ten_thousand_names_are_refused_at_once() -> TestResult {
+    use futures_util::FutureExt as _;
+
+    let etcd = tenure::testing::FakeEtcd::new();
+    let session = etcd.session(Duration::from_secs(60)).await?;
+    etcd.freeze();
+    let names = || (0_u64..).map(|number| number.to_string());
+    let limit = Duration::from_secs(2);
+    for refused in [
+        session.lock_all(names().take(10_001)).now_or_never().map(Result::err),
+        session.try_lock_all(names()).now_or_never().map(Result::err),
+        session.try_lock_all_for(names(), limit).now_or_never().map(Result::err),
+        session.with_all(names(), async |_| ()).now_or_never().map(Result::err),
+        session.try_with_all(names(), async |_| ()).now_or_never().map(Result::err),
+        session.try_with_all_for(names(), limit, async |_| ()).now_or_never().map(Result::err),
+    ] {
+        let error = refused.flatten().ok_or("it is not refused at once")?;
+        assert!(matches!(error, Error::InvalidOption { option: "names", .. }) && error.to_string().contains("10000"));
+    }
+    let twice = names().take(10_000).chain(names().take(10_000));
+    assert!(session.lock_all(twice).now_or_never().is_none(), "a name that occurs twice counts once");
+    Ok(())
+}
+
+#[tokio::test]
+async fn more_than_a_thousand_endpoints_are_refused() -> TestResult {
+    let etcd = tenure::testing::Etcd::start().await?;
+    let endpoints = |count| vec![etcd.endpoints()[0].clone(); count];
+    let error = Session::connect(endpoints(1_001)).await.err().ok_or("it opens")?;
+    assert!(matches!(error, Error::InvalidOption { option: "endpoints", .. }) && error.to_string().contains("1000"));
+    let client = tenure::connect_client(endpoints(1_001), || Ok(tenure::connect_options())).await;
+    assert!(matches!(client, Err(Error::InvalidOption { option: "endpoints", .. })));
+    let session = tenure::SessionBuilder::connect(endpoints(1_000)).patience(crate::common::LIMIT).open().await?;
+    Ok(session.close().await?)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mismatch_says_which_name_it_is_about_and_what_to_do() -> TestResult {
+    let session = tenure::testing::FakeEtcd::new().session(Duration::from_secs(60)).await?;
+    let _permit = session.semaphore("b", 2).acquire().await?;
+    let error = session.lock_all(["a", "b", "c"]).await.err().ok_or("it holds")?;
+    assert!(matches!(&error, Error::KindMismatch { name, .. } if name == "b"), "{error:?}");
+    assert!([r#""b""#, "a name of its own"].iter().all(|part| error.to_string().contains(part)), "{error}");
+    let error = session.semaphore("b", 3).acquire().await.err().ok_or("it holds")?;
+    assert!(matches!(&error, Error::CapacityMismatch { name, .. } if name == "b"), "{error:?}");
+    assert!([r#""b""#, "the same number"].iter().all(|part| error.to_string().contains(part)), "{error}");
+    Ok(())
+}

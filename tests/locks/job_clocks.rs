@@ -186,7 +186,11 @@ async fn records_keep_their_meaning_between_releases() -> TestResult {
     let job = Job::new().await?;
     job.put_without_term("older").await?;
     assert!(job.runs(0, "newer").await?);
-    assert!(job.record("newer").await?.is_some_and(|record| record["expires"] == record["kept"]["until"]));
+    assert!(
+        job.record("newer")
+            .await?
+            .is_some_and(|record| record["expires"].is_null() && record["kept"]["until"].is_string())
+    );
     assert!(!job.runs(0, "older").await? && !job.runs(8, "newer").await?);
 
     for _ in 0..8 {

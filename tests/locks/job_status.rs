@@ -566,7 +566,7 @@ async fn the_status_masks_the_user_and_password_of_a_url() -> TestResult {
 
     let panics = async |_| -> TestResult { panic!("{ERROR}") };
     job.claim_at([time("03:10")])?.run(CancellationToken::new(), panics).await?;
-    assert_eq!(stored().await?, Error::Panicked { message: MASKED.to_owned() }.to_string());
+    assert_eq!(stored().await?, format!("the work has panicked: {MASKED}"));
 
     let preface = " ".repeat(500 - "postgres://app:SEC".len());
     job.claim("2021-11-27").await?.ok_or("no slot")?.fail(format!("{preface}{ERROR}")).await;

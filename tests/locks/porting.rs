@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::common::{IfFree as _, LONG, TestResult, World, equals, on_etcd, sessions, soon, until};
 use tenure::etcd_client::{Client, ResignOptions};
-use tenure::{Election, Guard, Leadership, Loss, Role, Session};
+use tenure::{Election, Guard, Latest, Leadership, Loss, Role, Session};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -23,7 +23,7 @@ trait Office: Send + Sync {
     fn is_leader(&self) -> bool;
     fn leader(&self) -> Answer<'_, Option<String>>;
     fn candidates(&self) -> Answer<'_, Vec<String>>;
-    fn changes(&self) -> watch::Receiver<Role>;
+    fn changes(&self) -> Latest<Role>;
     /// Stands until `stop` fires.
     fn stand(&self, stop: CancellationToken) -> Answer<'static, ()>;
     fn resign(&self) -> Answer<'_, bool>;
@@ -53,7 +53,7 @@ impl Office for EtcdOffice {
         })
     }
 
-    fn changes(&self) -> watch::Receiver<Role> {
+    fn changes(&self) -> Latest<Role> {
         self.election.role()
     }
 
@@ -84,7 +84,7 @@ async fn an_election_behind_a_trait_object() -> TestResult {
         assert!(!last.is_leader());
         assert_eq!(last.candidates().await?, ["a:4000", "b:4000", "c:4000"]);
 
-        let mut changes = last.changes();
+        let changes = last.changes();
         assert!(first.resign().await?);
         let follows = |role: &Role| matches!(role, Role::Following(Some(leader)) if leader.value() == b"b:4000");
         soon("a listener hears of the next leader", changes.wait_for(follows)).await?;
@@ -106,8 +106,8 @@ impl Leads {
         let mut role = election.role();
         let (leads, receiver) = watch::channel(false);
         tokio::spawn(async move {
-            while role.changed().await.is_ok() {
-                let now = matches!(*role.borrow_and_update(), Role::Leading(_));
+            while let Some(role) = role.next().await {
+                let now = matches!(role, Role::Leading(_));
                 leads.send_if_modified(|leads| std::mem::replace(leads, now) != now);
                 if leads.is_closed() {
                     break;
@@ -227,7 +227,7 @@ async fn old_and_new_replicas_in_one_election() -> TestResult {
         let term = soon("it leads", old.campaign("old")).await??;
 
         let election = world.session().await?.election(OFFICE);
-        let (mut role, stop) = (election.role(), CancellationToken::new());
+        let (role, stop) = (election.role(), CancellationToken::new());
         let running = tokio::spawn(election.clone().run("new", stop.clone(), heed));
         let follows = |role: &Role| matches!(role, Role::Following(Some(leader)) if leader.value() == b"old");
         soon("the new one sees the old one", role.wait_for(follows)).await?;

@@ -222,7 +222,7 @@ async fn another_number_of_permits_is_refused_while_the_name_is_in_use() -> Test
             // Once what was turned away is gone, nothing but those before it is there.
             let refused = async |before: usize, error: Option<Error>| {
                 let error = error.expect("it is refused");
-                let Error::CapacityMismatch { stored, asked } = error else { panic!("{error:?}") };
+                let Error::CapacityMismatch { stored, asked, .. } = error else { panic!("{error:?}") };
                 assert_eq!((stored, asked), (first, other));
                 equals("keys", before, async || world.keys("name/").await.len()).await;
             };
@@ -258,7 +258,7 @@ async fn a_name_in_use_by_another_kind_is_refused() -> TestResult {
         // Once what was turned away is gone, nothing but the holder is there.
         let refused = async |guard: &Guard, error: Option<Error>, expected: [&str; 2]| {
             let error = error.expect("it is refused");
-            let Error::KindMismatch { stored, asked } = error else { panic!("{error:?}") };
+            let Error::KindMismatch { stored, asked, .. } = error else { panic!("{error:?}") };
             assert_eq!([stored, asked], expected);
             assert!(error.to_string().contains(stored), "{error}");
             let prefix = format!("{}/", guard.name());

@@ -60,7 +60,7 @@ async fn waiters_whose_worker_hangs_let_others_pass_and_come_back() -> TestResul
     let term = soon("a healthy replica leads", theirs.election("e").campaign("")).await?;
     let guard = soon("a healthy replica holds", theirs.mutex("lock").lock()).await?;
     assert_eq!(leases(&etcd).await, [theirs.lease_id()]);
-    assert_eq!((*ours.health().borrow(), keys("address").await), (Health::Lost(Loss::Expired), 0));
+    assert_eq!((ours.health().get(), keys("address").await), (Health::Lost(Loss::Expired), 0));
 
     drop((blocked, term, guard));
     soon("it leads", works.cancelled()).await;
@@ -112,7 +112,7 @@ async fn each_kind_of_hold_keeps_the_lease_until_it_has_ended() -> TestResult {
     // An operator ends the hold of a replica that hangs, and its guard stays.
     etcd.client().await?.delete(guard.key(), None).await?;
     for session in &sessions {
-        equals("the health", Health::Lost(Loss::Expired), async || *session.health().borrow()).await;
+        equals("the health", Health::Lost(Loss::Expired), async || session.health().get()).await;
         assert_eq!(warnings(session), 1);
     }
     let tried = sessions[0].mutex("other").try_lock().await;
@@ -129,7 +129,7 @@ async fn close_revokes_the_lease_that_a_hang_has_ended() -> TestResult {
     let _registration = session.register("address", "here").await?;
     let mut client = etcd.client().await?;
     let _blocked = worker.block().await;
-    equals("the health", Health::Lost(Loss::Expired), async || *session.health().borrow()).await;
+    equals("the health", Health::Lost(Loss::Expired), async || session.health().get()).await;
     let expiry = Instant::now() + TTL / 2;
     soon("it is closed", session.close()).await?;
     let is_late = Instant::now() > expiry;

@@ -129,7 +129,7 @@ fn work_that_blocks_hears_of_a_loss() {
             stage.client.clone().delete(key, None).await.unwrap();
         }
         stage.within(SECOND, "`ending` fires", run.ending.cancelled()).await;
-        assert!(stage.caller.session.health().borrow().is_safe());
+        assert!(stage.caller.session.health().get().is_safe());
     });
 }
 
@@ -150,7 +150,7 @@ fn work_that_blocks_hears_that_its_hold_has_to_move() {
         };
         let fired = select(Box::pin(first.ending.cancelled()), Box::pin(last.ending.cancelled()));
         stage.within(SECOND, "`ending` fires", fired).await;
-        assert!(stage.caller.session.health().borrow().is_safe());
+        assert!(stage.caller.session.health().get().is_safe());
     });
 }
 
@@ -168,7 +168,7 @@ async fn work_that_blocks_hears_of_jeopardy() -> TestResult {
     let _running = tokio::spawn(running);
     let ending = soon("the work begins", endings.recv()).await.ok_or("it has returned")?;
     etcd.freeze();
-    let mut health = session.health();
+    let health = session.health();
     let lost = pin!(health.wait_for(|health| matches!(health, Health::Lost(_))));
     soon("something ends", select(pin!(ending.cancelled()), lost)).await;
     assert!(ending.is_cancelled() && !session.deadline().has_passed());

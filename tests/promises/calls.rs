@@ -10,7 +10,6 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use tenure::etcd_client::Txn;
 use tenure::{Error, FencingToken, Result};
-use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 
 use crate::common::today;
@@ -127,9 +126,9 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
     }
     Stream {
         "Election::observe" => drain(c.election.observe().await?).await,
-        "Election::role" => follow(c.election.role(), |_| false).await,
+        "Election::role" => drain(c.election.role()).await,
         "Group::observe" => drain(c.group().observe().await?).await,
-        "Session::health" => follow(c.session.health(), |health| matches!(health, tenure::Health::Lost(_))).await,
+        "Session::health" => drain(c.session.health()).await,
         "Viewer::observe" => drain(c.viewer().observe(&c.name).await?).await,
     }
     Waits {
@@ -220,7 +219,8 @@ pub(crate) const CALLS: &[Call] = calls! { |c|
 };
 
 /// The calls to which no row applies, by the start of their names.
-const WITHOUT_COLUMN: [(&str, &str); 7] = [
+const WITHOUT_COLUMN: [(&str, &str); 8] = [
+    ("Latest::", "it reads the streams of `Election::role` and `Session::health`, which have columns"),
     ("Etcd::", "it starts and disturbs servers for tests"),
     ("FakeEtcd::", "it starts and disturbs servers for tests"),
     ("connect_client", "there is no session yet"),
@@ -241,7 +241,7 @@ fn the_table_has_every_public_call_that_waits() {
         let method = rest.split_once(">::").and_then(|(_, method)| method.split('<').next());
         let name = method.map_or(owner.to_owned(), |method| format!("{owner}::{method}"));
         let returned = signature.rsplit_once(") -> ").map_or("", |(_, returned)| returned);
-        let awaited = ["Future", "Stream", "Receiver<", "Lost", "RevocationRequested", "Observations", "Members"];
+        let awaited = ["Future", "Stream", "Latest<", "Lost", "RevocationRequested", "Observations", "Members"];
         if before.ends_with("async") || awaited.iter().any(|awaited| returned.contains(awaited)) {
             public.insert(name);
         }
@@ -276,14 +276,6 @@ fn victim(caller: &Caller) -> FencingToken {
 async fn drain(mut stream: impl Stream + Unpin) -> Result<()> {
     while stream.next().await.is_some() {}
     assert!(stream.next().await.is_none() && stream.next().await.is_none());
-    Ok(())
-}
-
-/// Does the same with a channel, which ends when it closes or has its last value.
-async fn follow<T>(mut channel: watch::Receiver<T>, is_last: fn(&T) -> bool) -> Result<()> {
-    for _ in 0..3 {
-        let _ = channel.wait_for(is_last).await;
-    }
     Ok(())
 }
 

@@ -106,7 +106,7 @@ async fn the_oldest_member_decides_the_number_of_partitions() -> TestResult {
 
     let right = start(&etcd.session(TTL).await?, "b", 4);
     let refused = start(&etcd.session(TTL).await?, "x", 8).await?;
-    assert!(matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 8 })));
+    assert!(matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 8, .. })));
     are_held(observer, "aabb").await;
     assert!(!right.is_finished());
     Ok(())
@@ -146,7 +146,7 @@ async fn a_replica_never_follows_itself() -> TestResult {
     let etcd = distant_etcd();
     let (ours, theirs) = (etcd.session(TTL).await?, etcd.session(TTL).await?);
     let election = ours.election("e");
-    let mut role = election.role();
+    let role = election.role();
     let watching = tokio::spawn(async move {
         let _ = role.wait_for(|role| matches!(role, Role::Following(Some(leader)) if leader.value() == b"us")).await;
     });
@@ -158,7 +158,7 @@ async fn a_replica_never_follows_itself() -> TestResult {
     sleep(SECOND).await;
     assert!(timeout(SECOND, &mut running).await.is_err());
     assert!(!watching.is_finished());
-    assert!(matches!(*election.role().borrow(), Role::Leading(_)));
+    assert!(matches!(election.role().get(), Role::Leading(_)));
     Ok(())
 }
 

@@ -293,7 +293,7 @@ fn a_panic_releases_the_hold_and_ends_only_the_work() {
             }
             Kind::TryLeader => {
                 let returned = soon("it returns", running).await.unwrap();
-                assert!(matches!(&returned, Err(Error::Panicked { message }) if message == OUTPUT), "{returned:?}");
+                assert!(matches!(&returned, Err(Error::Panicked { message, .. }) if message == OUTPUT), "{returned:?}");
             }
             _ => {
                 let panic = soon("it panics", running).await.unwrap_err().into_panic();

@@ -196,10 +196,12 @@ impl Replica {
     async fn watch_health(&self, session: &Session) {
         let mut health = session.health();
         let mut unsafe_since = None;
-        while health.changed().await.is_ok() {
+        // Only changes count.
+        health.next().await;
+        while let Some(changed) = health.next().await {
             let since = *unsafe_since.get_or_insert(now());
             peak(Figure::Recovery, now() - since);
-            match &*health.borrow() {
+            match &changed {
                 Health::Safe => unsafe_since = None,
                 Health::Lost(loss) => self.failed(Figure::LeasesLost, loss),
                 jeopardy => self.failed(Figure::Jeopardy, jeopardy),

@@ -127,7 +127,7 @@ async fn measure_comeback(back: Millis) {
     sleep_until(back).await;
     let mut well_since = back;
     while now() < well_since + STEADY {
-        let are_safe = SESSIONS.lock().unwrap().values().all(|(session, _)| session.health().borrow().is_safe());
+        let are_safe = SESSIONS.lock().unwrap().values().all(|(session, _)| session.health().get().is_safe());
         if !are_safe || LEADER.lock().unwrap().holder.is_none() {
             well_since = now();
             peak(Figure::Comeback, well_since - back);

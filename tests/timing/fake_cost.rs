@@ -49,7 +49,7 @@ async fn thousands_of_renewals_take_little() -> Result<()> {
     let reads = in_reads::<50>(&etcd, 60, renew).await? / 3_240.0;
     println!("each of 3,240 renewals took as long as {reads:.1} reads");
     assert!(reads < 8.0, "{reads}");
-    assert!(sessions.iter().all(|session| session.health().borrow().is_safe()));
+    assert!(sessions.iter().all(|session| session.health().get().is_safe()));
     Ok(())
 }
 

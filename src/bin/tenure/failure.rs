@@ -70,7 +70,10 @@ impl Failure {
     /// An error of the crate's, about a name.
     pub(crate) fn of(name: &str, error: &Error) -> Self {
         match error {
-            Error::InvalidName { .. } | Error::InvalidOption { .. } => Self::new(code_of(error), error),
+            Error::InvalidName { .. }
+            | Error::InvalidOption { .. }
+            | Error::KindMismatch { .. }
+            | Error::CapacityMismatch { .. } => Self::new(code_of(error), error),
             _ => Self::new(code_of(error), format_args!("{name}: {error}")),
         }
     }

@@ -272,8 +272,8 @@ impl Queue {
         let Place { rule, stage, .. } = *self.places[&id];
         let oldest = listing.keys.iter().filter(|listed| listed.stated.is_some()).min_by_key(|listed| listed.created);
         match oldest.and_then(|oldest| rule.mismatch(oldest.stated)) {
-            Some(error) if stage != Stage::Holds => {
-                context.tell(id, PlaceEvent::Error(error));
+            Some(mismatch) if stage != Stage::Holds => {
+                context.tell(id, PlaceEvent::Error(mismatch.of(self.name.as_str())));
                 self.end(context, id, End::Refused);
             }
             _ => self.resume(context, id),

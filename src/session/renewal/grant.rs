@@ -17,9 +17,6 @@ use crate::session::lease::{Lease, random_id, times};
 use crate::transport::{Transport, with_transport};
 use crate::workers::spare::run_blocking;
 
-/// Users filter by this target.
-pub(super) const TARGET: &str = "tenure::session::renewal";
-
 /// How long to wait for a lease before another member is asked, so that a member that hangs does not use up all the
 /// time.
 const FIRST_HEDGE_DELAY: Duration = Duration::from_millis(200);
@@ -105,7 +102,7 @@ impl Renewer {
         }
         core.remember_lease(&self.requests, lease, 0);
         if lease.ttl > core.ttl {
-            tracing::info!(target: TARGET, asked = ?core.ttl, granted = ?lease.ttl, "etcd raised the TTL to its minimum");
+            tracing::info!(asked = ?core.ttl, granted = ?lease.ttl, "etcd raised the TTL to its minimum");
         }
     }
 

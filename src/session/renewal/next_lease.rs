@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures_util::future::{FutureExt as _, OptionFuture};
 use tokio::time::{Instant, timeout};
 
-use super::grant::{TARGET, WantedLease, hedge_delay};
+use super::grant::{WantedLease, hedge_delay};
 use super::{Kept, Renewer};
 use crate::backoff::{self, Delays};
 use crate::client::requests::CallLimit;
@@ -43,7 +43,7 @@ impl FailedGrants<'_> {
     async fn pause_after(&mut self, error: Error) {
         // etcd has refused nothing, and a lease that is too late has taken long enough.
         let needs_pause = !matches!(error, Error::Lost(Loss::Expired | Loss::Rewound));
-        self.causes.once(&error, || tracing::warn!(target: TARGET, %error, "no new lease yet"));
+        self.causes.once(&error, || tracing::warn!(%error, "no new lease yet"));
         self.core.phase.send_modify(|phase| {
             if let Phase::Between { refusal, .. } = phase {
                 *refusal = error.is_final().then(|| Arc::new(error));

@@ -4,6 +4,9 @@ use http::Uri;
 
 use crate::printable::masked;
 
+/// The most endpoints of a connection. A search may have to try them all.
+const MAX_ENDPOINTS: usize = 1_000;
+
 const IGNORED_USER: &str =
     "the user and the password in an endpoint are ignored: give them to `ConnectOptions::with_user`";
 
@@ -24,6 +27,9 @@ pub(crate) fn split(list: &str) -> impl Iterator<Item = String> {
 pub(crate) fn check(endpoints: &[String]) -> Result<(), String> {
     if endpoints.is_empty() {
         return Err("the list is empty".to_owned());
+    }
+    if endpoints.len() > MAX_ENDPOINTS {
+        return Err(format!("there are {}, and a connection takes {MAX_ENDPOINTS} at most", endpoints.len()));
     }
     let has_user = endpoints.iter().any(|endpoint| endpoint.contains('@'));
     let has_good = endpoints.iter().any(|endpoint| flaw(endpoint).is_none());

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tenure::etcd_client::Client;
-use tenure::{Error, Health, Leadership, Observation, Observations, Partition, Role, ScheduledSlot, Session, Viewer};
-use tokio::sync::watch;
+use tenure::{
+    Error, Health, Latest, Leadership, Observation, Observations, Partition, Role, ScheduledSlot, Session, Viewer,
+};
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
@@ -117,8 +118,8 @@ pub(super) async fn serve(service: Service, manner: Manner, session: Session, le
 
 pub(super) async fn check_losses(session: Session, ledger: Arc<Ledger>) {
     let mut health = session.health();
-    while ledger.shutdown.run_until_cancelled(health.changed()).await.is_some() {
-        if let Health::Lost(loss) = *health.borrow() {
+    while let Some(now) = ledger.shutdown.run_until_cancelled(health.next()).await.flatten() {
+        if let Health::Lost(loss) = now {
             ledger.excuse::<()>(Err(loss.into()));
         }
     }
@@ -132,10 +133,9 @@ async fn cool_numbers(session: &Session, ledger: &Ledger) {
     }
 }
 
-async fn follow(mut role: watch::Receiver<Role>, identity: &str, ledger: &Ledger) {
-    while let Some(changed) = ledger.shutdown.run_until_cancelled(role.changed()).await {
-        changed.expect("the session is open");
-        ledger.note_role(identity, role.borrow_and_update().clone());
+async fn follow(mut role: Latest<Role>, identity: &str, ledger: &Ledger) {
+    while let Some(now) = ledger.shutdown.run_until_cancelled(role.next()).await {
+        ledger.note_role(identity, now.expect("the session is open"));
     }
 }
 

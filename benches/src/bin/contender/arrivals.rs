@@ -102,7 +102,7 @@ pub async fn run(Options { mut settings, start_etcd, n, kind, try_for, limit, ha
 
 /// A session keeps the id of a lost lease until it has a new one.
 fn has_lost(session: &Session, lease: i64) -> bool {
-    matches!(*session.health().borrow(), Health::Lost(_)) || session.lease_id() != lease
+    matches!(session.health().get(), Health::Lost(_)) || session.lease_id() != lease
 }
 
 /// Waits until all who still wait stand in the queue, and etcd is calm. Keeps in `busy` the probe that ends etcd's

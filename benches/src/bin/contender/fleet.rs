@@ -103,7 +103,7 @@ impl Fleet {
 
 impl Candidate {
     fn has_lease(&self) -> bool {
-        self.session.health().borrow().is_safe()
+        self.session.health().get().is_safe()
     }
 
     fn leads(&self) -> bool {

@@ -114,7 +114,9 @@ pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<
             job.forget(&slot).await?;
         }
         let claiming = async {
-            check_namespace(common, &session, &name, (!again).then_some(&*slot), output).await?;
+            if let Err(failure) = check_namespace(common, &session, &name, (!again).then_some(&*slot), output).await {
+                return Ok(Waited::Refused(failure));
+            }
             let slot = job.claim(&slot).await?;
             Ok(slot.map_or(Waited::HasRun, |slot| Waited::Held(Hold::Slot(slot, rules))))
         };
@@ -136,7 +138,7 @@ async fn check_namespace(
     name: &str,
     slot: Option<&str>,
     output: Output,
-) -> Result<()> {
+) -> Result<(), Failure> {
     if Spelling::all(name).count() == 1 {
         return Ok(());
     }
@@ -147,14 +149,14 @@ async fn check_namespace(
     let Some(&first) = others.first() else { return Ok(()) };
     if slot.is_some_and(|slot| jobs.may_be_running(name, slot)) {
         // The namespaces share the lock. When it is free, the record shows how that run has ended.
-        let _ = session.mutex(name).lock().await?.unlock().await;
+        let _ = session.mutex(name).lock().await.map_err(|error| Failure::of(name, &error))?.unlock().await;
     }
     for &other in &others {
         if let Some(slot) = slot
             && matches!(reader.has_run(other, slot).await, Ok(true))
         {
-            let reason = format!("this slot is done in another namespace: {}", Jobs::directions(other));
-            return Err(Error::InvalidOption { option: "namespace", reason });
+            let reason = format!("{name}: this slot is done in another namespace: {}", Jobs::directions(other));
+            return Err(Failure::new(USAGE, reason));
         }
     }
     output.note(format_args!("the job {name} has its records in another namespace: {}", Jobs::directions(first)));
@@ -192,6 +194,8 @@ pub(super) enum Waited {
     NotFree,
     /// The slot of the job has run before.
     HasRun,
+    /// The command itself does not allow it.
+    Refused(Failure),
 }
 
 /// Gets the hold, and keeps it while the command runs or until Ctrl-C.
@@ -276,6 +280,7 @@ pub(super) async fn wait(
             }
             Ok(Some(hold))
         }
+        Waited::Refused(failure) => Err(failure),
         Waited::HasRun => {
             if !options.quiet {
                 output.note(format_args!("{name}: skipped: this slot has run before; --again repeats it"));

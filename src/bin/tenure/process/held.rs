@@ -33,7 +33,7 @@ impl Hold {
 
     /// Waits while renewals fail, because a command would have to end at once. Fails if the hold has ended.
     pub(crate) async fn safe(&self, session: &Session) -> Result<(), Loss> {
-        let mut health = session.health();
+        let health = session.health();
         tokio::select! {
             loss = self.lost() => return Err(loss),
             _ = health.wait_for(Health::is_safe) => {}

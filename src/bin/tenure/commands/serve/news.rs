@@ -1,4 +1,4 @@
-//! What has changed since a page, or a reader of `/events`, last heard from the server. No I/O.
+//! What has changed since a page last heard from the server. No I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

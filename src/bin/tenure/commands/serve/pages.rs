@@ -1,12 +1,10 @@
 //! The pages, the news behind them, and the JSON of the command. All of it only reads.
 //!
-//! A page asks for its news again and again. It does not keep `/events` open, because a browser has only six
+//! A page asks for its news again and again. It keeps no stream open, because a browser has only six
 //! connections to a server for all its tabs.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, Request, State};
@@ -15,10 +13,8 @@ use axum::http::header::{
 };
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use futures_util::stream::{Stream, unfold};
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -34,9 +30,6 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
-
-/// `/events` sends changes at most this often.
-const EVENT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A question to the task that has the model.
 pub(super) enum Question {
@@ -82,7 +75,6 @@ pub(super) fn routes(
         .route("/", file("text/html; charset=utf-8", include_str!("page/index.html")))
         .route("/style.css", file("text/css; charset=utf-8", include_str!("page/style.css")))
         .route("/script.js", file(JAVASCRIPT, include_str!("page/script.js")))
-        .route("/events", get(events))
         .route("/api/queues", get(queues))
         .route("/api/queues/{*name}", get(queue))
         .route("/api/groups/{*name}", get(group))
@@ -191,21 +183,6 @@ impl Pages {
         }
         Ok(reply(news))
     }
-}
-
-/// Everything first, and then what changes.
-async fn events(State(pages): State<Pages>) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
-    let last: Option<Arc<Shown>> = None;
-    let changes = unfold((pages, last), async |(mut pages, last)| {
-        if last.is_some() {
-            tokio::time::sleep(EVENT_INTERVAL).await;
-            pages.shown.changed().await.ok()?;
-        }
-        let now = pages.shown.borrow_and_update().clone();
-        let event = Event::default().data(json_escapes(&news(&pages.prefix, last.as_deref(), &now).to_string()));
-        Some((Ok(event), (pages, Some(now))))
-    });
-    Sse::new(changes).keep_alive(KeepAlive::default())
 }
 
 #[cfg(test)]
