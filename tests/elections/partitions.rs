@@ -1,8 +1,11 @@
 //! Partitions: one holder each, shared out evenly, and moved when replicas come and go.
 
-use std::future::pending;
+use std::cell::Cell;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
@@ -304,7 +307,7 @@ async fn no_work_begins_while_renewals_fail() -> TestResult {
         let count = async || begun.load(Ordering::SeqCst);
         common::equals("begun", 2, count).await;
         detour.link.set(Mode::Freeze);
-        let mut health = session.health();
+        let health = session.health();
         soon("the lease is lost", health.wait_for(|health| matches!(health, Health::Lost(_)))).await?;
         assert_eq!(count().await, 2);
         detour.link.reset().await;
@@ -340,5 +343,25 @@ async fn replicas_that_start_together_divide_the_work_once() -> TestResult {
         replica.stop().await?;
     }
     assert_eq!(work.0.lock().unwrap().breaches, [""; 0]);
+    Ok(())
+}
+
+/// Otherwise a `timeout` around the call, and all else in its task, would wait until it has asked for all of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_yields_while_it_takes_thousands_of_partitions() -> TestResult {
+    let session = FakeEtcd::new().session(common::LONG).await?;
+    let (count, begun) = (3_000, Cell::new(0));
+    let mut running = pin!(session.partitions("many", count).run("", CancellationToken::new(), |_| {
+        begun.set(begun.get() + 1);
+        pending()
+    }));
+    let mut polls = 0;
+    let all_begun = poll_fn(|context| {
+        assert!(running.as_mut().poll(context).is_pending());
+        polls += 1;
+        if begun.get() == count { Poll::Ready(()) } else { Poll::Pending }
+    });
+    soon("all work has begun", all_begun).await;
+    assert!(polls > count / 100, "{polls}");
     Ok(())
 }
