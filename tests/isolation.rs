@@ -128,7 +128,7 @@ fn the_deadline_passes_though_the_runtime_is_blocked() -> TestResult {
     etcd.pause(0)?;
     outer.block_on(async {
         let health = session.health();
-        let jeopardy = soon("jeopardy", health.wait_for(|health| matches!(health, Health::Jeopardy(_)))).await?;
+        soon("jeopardy", health.wait_for(|health| matches!(health, Health::Jeopardy(_)))).await?;
         assert!(guard.is_valid() || guard.deadline().has_passed());
         let lost = soon("the loss", health.wait_for(|health| matches!(health, Health::Lost(_)))).await?;
         assert_eq!((lost, guard.is_valid()), (Health::Lost(Loss::Expired), false));

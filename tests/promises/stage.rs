@@ -36,8 +36,6 @@ pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(20);
 /// What all work returns.
 pub(crate) const OUTPUT: &str = "the output of the work";
 
-/// It ends in a date, so a job needs no `keep`.
-
 /// What calls are given as a value or a reason.
 pub(crate) const VALUE: &str = "the value of the call";
 
