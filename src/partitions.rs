@@ -20,7 +20,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::task::coop::unconstrained;
-use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -39,10 +38,6 @@ use etcd_client::GetOptions;
 
 /// The largest number of partitions. Each costs every replica some memory, and every decision some time.
 const MAX_COUNT: u32 = 100_000;
-
-/// A replica yields after it has asked for so many partitions. tokio's budget does not limit that, since busy work
-/// would leave none.
-const TAKEN_PER_POLL: u64 = 64;
 
 /// Work that is divided into a fixed number of partitions. The running replicas share them evenly.
 ///
@@ -198,7 +193,6 @@ impl Partitions {
         let mut pauses: HashMap<u32, Delays> = HashMap::new();
         let views = Views::new(session.core(), self.group.queue.name()?, self.count);
         let mut share = Share::follow(session.core(), views, number, &shutdown);
-        let mut taken: u64 = 0;
         let ended = loop {
             tokio::select! {
                 biased;
@@ -218,14 +212,10 @@ impl Partitions {
                 }
                 // Busy work has used up the budget by now.
                 Some(new) = unconstrained(share.next()) => match new {
-                    Ok((index, ours)) => {
+                    Ok(new) => for (index, ours) in new {
                         let pause = pauses.get_mut(&index).map(Delays::next).unwrap_or_default();
                         running.push(replica.serve(index, ours, pause, &work).map(move |ended| (index, ended)));
-                        taken += 1;
-                        if taken.is_multiple_of(TAKEN_PER_POLL) {
-                            yield_now().await;
-                        }
-                    }
+                    },
                     Err(error) => break Err(error),
                 },
             }

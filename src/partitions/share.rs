@@ -14,9 +14,13 @@ use crate::error::{Error, Result};
 use crate::name::Name;
 use crate::session::Core;
 
+/// What one view adds to the share. It is one message, since the receiver polls all its work after each message, and
+/// yields only when none is left.
+type NewPartitions = Vec<(u32, Arc<Wanted>)>;
+
 /// The partitions of this replica. Dropping it stops all of them, and the task.
 pub(super) struct Share {
-    new: UnboundedReceiver<Result<(u32, Arc<Wanted>)>>,
+    new: UnboundedReceiver<Result<NewPartitions>>,
     given_up: UnboundedSender<u32>,
     _stop: DropGuard,
 }
@@ -28,7 +32,7 @@ struct ShareFollower {
     member: u64,
     count: u32,
     wanted: HashMap<u32, Arc<Wanted>>,
-    new: UnboundedSender<Result<(u32, Arc<Wanted>)>>,
+    new: UnboundedSender<Result<NewPartitions>>,
     stop: CancellationToken,
 }
 
@@ -50,8 +54,8 @@ impl Share {
         Self { new, given_up, _stop: stop.drop_guard() }
     }
 
-    /// Returns the next partition that the replica should take. Returns `None` after the shutdown. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<Result<(u32, Arc<Wanted>)>> {
+    /// Returns the next partitions that the replica should take. Returns `None` after the shutdown. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Result<NewPartitions>> {
         self.new.recv().await
     }
 
@@ -87,12 +91,13 @@ impl ShareFollower {
         // A member whose key is gone for a moment stays with what it has.
         let Some(me) = view.find((self.core.lease_id(), self.member)) else { return Ok(()) };
         view.check_count(self.count).map_err(|mismatch| mismatch.of(self.name.as_str()))?;
+        let mut new = Vec::new();
         for (index, assigned) in (0..).zip(view.assigned()) {
             match self.wanted.get(&index) {
                 None if assigned == Some(me) => {
                     let ours = Arc::new(Wanted { stop: self.stop.child_token(), holds: false.into() });
                     self.wanted.insert(index, ours.clone());
-                    let _ = self.new.send(Ok((index, ours)));
+                    new.push((index, ours));
                 }
                 Some(ours) if assigned != Some(me) => {
                     let waits = !ours.holds.load(Ordering::Relaxed);
@@ -102,6 +107,9 @@ impl ShareFollower {
                 }
                 _ => {}
             }
+        }
+        if !new.is_empty() {
+            let _ = self.new.send(Ok(new));
         }
         Ok(())
     }

@@ -1,8 +1,6 @@
 //! Partitions: one holder each, shared out evenly, and moved when replicas come and go.
 
-use std::cell::Cell;
 use std::future::{pending, poll_fn};
-use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
@@ -347,21 +345,26 @@ async fn replicas_that_start_together_divide_the_work_once() -> TestResult {
 }
 
 /// Otherwise a `timeout` around the call, and all else in its task, would wait until it has asked for all of them.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_yields_while_it_takes_thousands_of_partitions() -> TestResult {
+    const COUNT: usize = 2_000;
+    static BEGUN: AtomicUsize = AtomicUsize::new(0);
+    static STEPS: AtomicUsize = AtomicUsize::new(0);
     let session = FakeEtcd::new().session(common::LONG).await?;
-    let (count, begun) = (3_000, Cell::new(0));
-    let mut running = pin!(session.partitions("many", count).run("", CancellationToken::new(), |_| {
-        begun.set(begun.get() + 1);
-        pending()
+    let mut running = Box::pin(session.partitions("many", COUNT as u32).run("", CancellationToken::new(), |_| async {
+        BEGUN.fetch_add(1, Ordering::Relaxed);
+        loop {
+            STEPS.fetch_add(1, Ordering::Relaxed);
+            tokio::task::yield_now().await;
+        }
     }));
-    let mut polls = 0;
-    let all_begun = poll_fn(|context| {
+    let mut most_steps = 0;
+    let all_begun = poll_fn(move |context| {
         assert!(running.as_mut().poll(context).is_pending());
-        polls += 1;
-        if begun.get() == count { Poll::Ready(()) } else { Poll::Pending }
+        most_steps = most_steps.max(STEPS.swap(0, Ordering::Relaxed));
+        if BEGUN.load(Ordering::Relaxed) == COUNT { Poll::Ready(most_steps) } else { Poll::Pending }
     });
-    soon("all work has begun", all_begun).await;
-    assert!(polls > count / 100, "{polls}");
+    let most_steps = soon("all work has begun", tokio::spawn(all_begun)).await?;
+    assert!(most_steps <= 2 * COUNT, "{most_steps} steps of work in one poll");
     Ok(())
 }
