@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::sync::watch;
+use tokio::task::coop::poll_proceed;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::WatchStream;
 
@@ -91,12 +92,8 @@ impl<T: Clone + Send + Sync + 'static> Latest<T> {
     pub async fn next(&mut self) -> Option<T> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
-}
 
-impl<T: Clone + Send + Sync + 'static> Stream for Latest<T> {
-    type Item = T;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+    fn poll_value(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
         if let StreamPosition::Unread = self.position {
             self.position = StreamPosition::Reading(WatchStream::new(self.channel.clone()));
         }
@@ -105,6 +102,18 @@ impl<T: Clone + Send + Sync + 'static> Stream for Latest<T> {
         if value.as_ref().is_none_or(self.is_final) {
             self.position = StreamPosition::Ended;
         }
+        Poll::Ready(value)
+    }
+}
+
+impl<T: Clone + Send + Sync + 'static> Stream for Latest<T> {
+    type Item = T;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+        // A loop in which every call is ready must not starve the renewals.
+        let budget = ready!(poll_proceed(context));
+        let value = ready!(self.poll_value(context));
+        budget.made_progress();
         Poll::Ready(value)
     }
 }

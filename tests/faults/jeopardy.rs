@@ -145,6 +145,20 @@ async fn the_health_begins_with_its_present_value_and_ends_with_the_session() ->
     Ok(())
 }
 
+/// Otherwise such a loop would stop the renewals on a `current_thread` runtime.
+#[tokio::test(start_paused = true)]
+async fn a_loop_over_a_health_that_is_always_ready_yields() -> TestResult {
+    let session = FakeEtcd::new().session(TTL).await?;
+    let health = session.health();
+    let calls = async {
+        for _ in 0..1_000 {
+            let _ = health.wait_for(Health::is_safe).await;
+        }
+    };
+    assert!(futures_util::FutureExt::now_or_never(calls).is_none());
+    Ok(())
+}
+
 /// Each reply comes after 70 % of the TTL. It keeps the lease, and leaves too little time for new work.
 #[tokio::test(start_paused = true)]
 async fn a_reply_that_is_too_late_does_not_end_jeopardy() -> TestResult {
