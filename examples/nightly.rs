@@ -8,7 +8,8 @@
 //! ```
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
+use std::time::UNIX_EPOCH;
 
 use tenure::ScheduledSlot;
 use tenure::etcd_client::{Client, Txn, TxnOp};

@@ -164,7 +164,8 @@ fn every_link_from_the_sources_to_a_heading_of_the_guide_leads_somewhere() -> Te
 /// The words of a command line as a shell has them, without its comment and the variables before it.
 fn words(line: &str) -> Vec<String> {
     let line = line.split(" #").next().unwrap_or_default();
-    assert!(!line.contains(['|', ';', '&', '<', '>', '$', '`']), "more than a command: {line}");
+    let is_one_command = !line.replace("$(date -I)", "").contains(['|', ';', '&', '<', '>', '$', '`']);
+    assert!(is_one_command, "more than a command: {line}");
     let script = format!("set -- {line}\nprintf '%s\\n' \"$@\"");
     let output = Command::new("sh").args(["-c", &script]).output().expect("there is a shell");
     assert!(output.status.success(), "{line}");

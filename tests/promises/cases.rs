@@ -195,8 +195,8 @@ async fn a_slot_whose_work_panics_is_a_failed_try() -> TestResult {
         panic!("out of paper")
     };
     etcd.session(TTL).await?.once("job").at([SystemTime::now() - HOUR], CancellationToken::new(), work).await?;
-    assert_eq!(tries.take(), 5);
-    assert_eq!(String::from_utf8(log.0.lock().unwrap().clone())?.matches("out of paper").count(), 5);
+    assert_eq!(tries.take(), 6);
+    assert_eq!(String::from_utf8(log.0.lock().unwrap().clone())?.matches("out of paper").count(), 6);
     Ok(())
 }
 
