@@ -10,7 +10,7 @@ permissions:
 
 env:
   # Each new Rust brings new lints. The jobs that lint use this one, until a commit raises it.
-  LINTS: 1.95.0
+  LINTS: 1.100.1
 
 jobs:
   ci:
@@ -41,7 +41,7 @@ jobs:
       - uses: actions/checkout@v4
       # With the lowest versions of the dependencies, and then with those of Cargo.lock.
       - run: scripts/oldest
-      - run: cargo +1.88 check --locked --all-features --all-targets
+      - run: cargo +1.100 check --locked --all-features --all-targets
 
   other-systems:
     runs-on: ubuntu-24.04

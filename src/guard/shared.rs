@@ -13,7 +13,7 @@ impl Hold {
     /// Counts one guard less. Returns whether it was the last.
     pub(super) fn loses_guard(&self) -> bool {
         let counted =
-            self.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, |guards: usize| guards.checked_sub(1));
+            self.guards.try_update(Ordering::AcqRel, Ordering::Acquire, |guards: usize| guards.checked_sub(1));
         counted == Ok(1)
     }
 
@@ -97,7 +97,7 @@ impl LastHold {
     pub(crate) fn share(&self, session: &Session) -> Option<Guard> {
         let hold = self.0.upgrade().filter(|hold| hold.place.stands())?;
         let counted = |guards| if guards == 0 { None } else { Some(guards + 1) };
-        hold.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, counted).ok()?;
+        hold.guards.try_update(Ordering::AcqRel, Ordering::Acquire, counted).ok()?;
         Some(Guard::on(hold, session.clone()))
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn turns(stage: &Stage, over: CancellationToken) {
         return;
     }
     let turns = async |name, pause| {
-        for ask in 0.. {
+        for ask in 0..u64::MAX {
             let program = if ask % 2 == 0 { Program::Etcdctl } else { Program::Tenure };
             // A waiter of `etcdctl` may hang on a member that is cut off.
             let turn = timeout(3 * stage.ttl, turn(stage, program, name, ask)).await;
@@ -59,7 +59,7 @@ pub(crate) async fn long_turns(stage: &Arc<Stage>, over: CancellationToken) {
     for _ in 0..GO_WAITERS {
         let stage = stage.clone();
         waiters.spawn(async move {
-            for ask in 0.. {
+            for ask in 0..u64::MAX {
                 // At different times, so that their keys spread over the queue.
                 sleep(Duration::from_millis(fastrand::u64(..3_000))).await;
                 turn(&stage, Program::Etcdctl, long::NAME, ask).await;

@@ -109,7 +109,7 @@ impl Place {
 
     /// For a key without a lease: what that means, and what to do.
     pub(crate) fn warning(&self) -> Option<String> {
-        let key = Some(self.waiter.key()).filter(|_| self.waiter.lease() == 0)?;
+        let key = (self.waiter.lease() == 0).then(|| self.waiter.key())?;
         let advice = self.removal().map(|removal| format!("; if nobody needs it: {removal}")).unwrap_or_default();
         Some(format!("the key {key} has no lease: it does not expire, and blocks this name{advice}"))
     }
