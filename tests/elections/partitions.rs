@@ -351,12 +351,14 @@ async fn a_replica_yields_while_it_takes_thousands_of_partitions() -> TestResult
     static BEGUN: AtomicUsize = AtomicUsize::new(0);
     static STEPS: AtomicUsize = AtomicUsize::new(0);
     let session = FakeEtcd::new().session(common::LONG).await?;
-    let mut running = Box::pin(session.partitions("many", COUNT as u32).run("", CancellationToken::new(), |_| async {
+    let mut running = Box::pin(session.partitions("many", COUNT as u32).run("", CancellationToken::new(), |_| {
         BEGUN.fetch_add(1, Ordering::Relaxed);
-        loop {
+        // This work always has a next step.
+        poll_fn(|context| {
             STEPS.fetch_add(1, Ordering::Relaxed);
-            tokio::task::yield_now().await;
-        }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        })
     }));
     let mut most_steps = 0;
     let all_begun = poll_fn(move |context| {
@@ -365,6 +367,6 @@ async fn a_replica_yields_while_it_takes_thousands_of_partitions() -> TestResult
         if BEGUN.load(Ordering::Relaxed) == COUNT { Poll::Ready(most_steps) } else { Poll::Pending }
     });
     let most_steps = soon("all work has begun", tokio::spawn(all_begun)).await?;
-    assert!(most_steps <= 2 * COUNT, "{most_steps} steps of work in one poll");
+    assert!(most_steps < COUNT / 2, "{most_steps} steps of work in one poll");
     Ok(())
 }
