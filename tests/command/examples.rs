@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use crate::common::command::Running;
 use crate::common::port::Port;
-use crate::common::tools;
+use crate::common::tools::{self, TENURE};
 use crate::common::{LIMIT, TestResult, soon, until};
 use futures_util::{TryStreamExt as _, stream};
 use rustix::process::{Pid, Signal, kill_process};
@@ -37,8 +37,7 @@ fn built() -> PathBuf {
         }
         let built = cargo.args(["build", "--quiet", "--examples", "--profile=test"]).current_dir(ROOT).status();
         assert!(built.expect("cargo is there").success());
-        let test = env::current_exe().expect("it has a path");
-        test.ancestors().nth(2).expect("below the profile's directory").join("examples")
+        Path::new(TENURE).with_file_name("examples")
     };
     BUILT.get_or_init(build).clone()
 }
