@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::net::{SocketAddr, TcpListener};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -10,6 +11,7 @@ use crate::common::port::Port;
 use crate::common::proxy::{self, Link};
 use crate::common::{TestResult, World, enable_auth};
 use futures_util::future::join_all;
+use futures_util::poll;
 use tenure::{Error, Session, SessionBuilder, connect_options};
 use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
@@ -109,16 +111,25 @@ async fn opening_fails_at_its_limit_and_says_why() -> TestResult {
     let world = World::start().await?;
     let port = Port::reserve()?;
     let closed = port.address.to_string();
+    let command_fails = async |flag, limit| {
+        let begun = Instant::now();
+        let failures = run_several(&world, port.address, "lock", flag).await.unwrap();
+        assert!((limit..limit + MARGIN).contains(&begun.elapsed()), "{flag} after {:?}", begun.elapsed());
+        assert_eq!(failures, vec![format!("tenure: etcd at {closed}: connection refused"); CALLERS], "{flag}");
+    };
+    let mut commands = pin!(join_all([
+        command_fails("--dial-timeout=3s", LIMIT),
+        command_fails("--timeout=3s", LIMIT),
+        command_fails("--timeout=1500ms", LIMIT / 2),
+    ]));
+    // Starting the processes blocks this runtime, and would delay the sessions.
+    assert!(poll!(&mut commands).is_pending());
+
     let begun = Instant::now();
     let fails = async |builder: SessionBuilder, reason: &str| {
         let error = builder.patience(LIMIT).open().await.unwrap_err();
         assert!((LIMIT..LIMIT + MARGIN).contains(&begun.elapsed()), "after {:?}: {error}", begun.elapsed());
         assert!(error.to_string().ends_with(reason), "{error}");
-    };
-    let command_fails = async |flag, limit| {
-        let failures = run_several(&world, port.address, "lock", flag).await.unwrap();
-        assert!((limit..limit + MARGIN).contains(&begun.elapsed()), "{flag} after {:?}", begun.elapsed());
-        assert_eq!(failures, vec![format!("tenure: etcd at {closed}: connection refused"); CALLERS], "{flag}");
     };
     let login = |endpoint: &str| SessionBuilder::connect_with(endpoint, connect_options().with_user("user", "user"));
 
@@ -143,9 +154,7 @@ async fn opening_fails_at_its_limit_and_says_why() -> TestResult {
         fails(login(&closed), "connection refused"),
         fails(login(&silent), "connection refused"),
         fails(SessionBuilder::connect_with_fn(&closed, options), "too many open files"),
-        command_fails("--dial-timeout=3s", LIMIT),
-        command_fails("--timeout=3s", LIMIT),
-        command_fails("--timeout=1500ms", LIMIT / 2),
+        commands,
     );
     Ok(listener.map(drop)?)
 }
