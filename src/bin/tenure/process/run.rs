@@ -234,8 +234,10 @@ async fn watch(
     let mut lost = hold.lost().fuse();
     let mut requested = hold.revocation_requested().fuse();
     let mut outranked = Box::pin(output.when_outranked(hold).fuse());
-    let note_sigterm =
-        |whom| output.note(format_args!("{}: the lease cannot be renewed, sending SIGTERM to {whom}", hold.name()));
+    let note_sigterm = |has_failed| {
+        let whom = if has_failed { "the processes that the command has left" } else { "the command" };
+        output.note(format_args!("{}: the lease cannot be renewed, sending SIGTERM to {whom}", hold.name()));
+    };
     let mut runs = true;
     let mut has_failed_in_time = false;
     loop {
@@ -266,8 +268,7 @@ async fn watch(
             _ = &mut lost => watchdog.wake(),
             Some(escalation) = done.recv() => match escalation {
                 Escalation::Nothing => {}
-                Escalation::Asked if has_failed_in_time => note_sigterm("the processes that the command has left"),
-                Escalation::Asked => note_sigterm("the command"),
+                Escalation::Asked => note_sigterm(has_failed_in_time),
                 // The watchdog has done so before. This reports a failure.
                 Escalation::Killed => job.tell(Signal::KILL),
             },
@@ -281,9 +282,9 @@ async fn watch(
     if was_lost {
         job.processes.kill();
     }
-    // A launcher ends so soon after SIGTERM that the loop can miss the report.
+    // A process can end so soon after SIGTERM that the loop misses the report.
     if done.try_recv() == Ok(Escalation::Asked) {
-        note_sigterm("the command");
+        note_sigterm(has_failed_in_time);
     }
 
     // If we have cut the work short, the exit code has to say so.
