@@ -39,6 +39,8 @@ pub(crate) struct Place {
     pub(super) stands: bool,
     /// If its value was not read, or was forgotten: at which revision.
     unread_at: Option<i64>,
+    /// It may have a lease that is not known: etcd 3.7 leaves that out of a list without values.
+    pub(crate) may_hide_lease: bool,
 }
 
 impl Place {
@@ -52,7 +54,8 @@ impl Place {
 
     /// Makes an entry from a key that was read without its value.
     pub(super) fn of_key(kv: &KeyValue, revision: i64) -> Self {
-        Self { unread_at: Some(revision), ..Self::of(kv) }
+        let place = Self::of(kv);
+        Self { unread_at: Some(revision), may_hide_lease: place.waiter.lease() == 0, ..place }
     }
 
     fn at(key: Arc<[u8]>, waiter: Waiter) -> Self {
@@ -71,6 +74,7 @@ impl Place {
             pool,
             key,
             unread_at: None,
+            may_hide_lease: false,
             waiter,
         }
     }

@@ -23,6 +23,7 @@ use super::list::{object, queues};
 use super::listener::LimitedListener;
 use crate::args::{Common, Serve};
 use crate::cluster::live::Live;
+use crate::cluster::live::model::Model;
 use crate::cluster::partitions::of_group;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -84,7 +85,7 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
                 live.ask_for_holders();
                 asks.reset();
             }
-            Some(question) = asked.recv() => answer(question, &live),
+            Some(question) = asked.recv() => answer(question, &mut live.model),
             () = live.hear() => {}
         }
     }
@@ -97,8 +98,7 @@ fn show(summary: &mut Summary, live: &mut Live) -> Arc<Shown> {
 }
 
 /// In the JSON of `tenure ls`, `tenure show`, `tenure members` and `tenure partitions`, or of the page.
-fn answer(question: Question, live: &Live) {
-    let model = &live.model;
+fn answer(question: Question, model: &mut Model) {
     let (answer, value): (_, Value) = match question {
         Question::Queues(answer) => (answer, queues(model).into()),
         Question::Queue(name, answer) => {
@@ -106,7 +106,10 @@ fn answer(question: Question, live: &Live) {
             (answer, model.entries(&name).into_iter().map(entry).collect())
         }
         Question::Group(name, answer) => (answer, of_group(model, &name)),
-        Question::Details(opened, answer) => (answer, opened.details(model)),
+        Question::Details(opened, answer) => {
+            model.want_leases(opened.name());
+            (answer, opened.details(model))
+        }
     };
     // Whoever asked may be gone.
     let _ = answer.send(value);

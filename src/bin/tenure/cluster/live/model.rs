@@ -234,6 +234,13 @@ impl Model {
         self.others.get(name)
     }
 
+    /// Has the [other keys](Self::other_keys) of a name read again, if it is unknown whether they have a lease.
+    pub(crate) fn want_leases(&mut self, name: &str) {
+        if self.other_keys(name).is_some_and(|keys| keys.iter().any(|place| place.may_hide_lease)) {
+            self.unread.insert(name.to_owned());
+        }
+    }
+
     /// Returns the entries of a name: its queue, or who has the numbers of a pool and who waits for one.
     pub(crate) fn entries(&self, name: &str) -> Vec<&Place> {
         match self.pool(name) {

@@ -18,10 +18,16 @@ pub(super) enum Opened {
 }
 
 impl Opened {
+    pub(super) fn name(&self) -> &str {
+        let (Self::Name(name) | Self::Group(name)) = self;
+        name
+    }
+
     pub(super) fn details(&self, model: &Model) -> Value {
-        let (name, group) = match self {
-            Self::Name(name) => (name, Value::Null),
-            Self::Group(name) => (name, of_group(model, name)),
+        let name = self.name();
+        let group = match self {
+            Self::Name(_) => Value::Null,
+            Self::Group(_) => of_group(model, name),
         };
         let part = |part: &str| group[part].as_array().map_or(&[][..], Vec::as_slice);
         // The name of a former group may be a lock by now.
@@ -46,7 +52,8 @@ fn table<T>(all: &[T], row: impl Fn(&T) -> Value) -> Value {
 /// These keys may be the data of another program, so the page names only one of them.
 fn blockage(keys: &Queue) -> Option<String> {
     let key = keys.iter().next()?.waiter.key();
-    keys.warning().or_else(|| Some(format!("the key {key} blocks this name until it is deleted or its lease ends")))
+    let warning = keys.iter().filter(|place| !place.may_hide_lease).find_map(Place::warning);
+    warning.or_else(|| Some(format!("the key {key} blocks this name until it is deleted or its lease ends")))
 }
 
 fn facts(job: &JobReport) -> Vec<(&'static str, String)> {
