@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use crate::browser::{Browser, Server, cells_of, holder_of, session};
 use crate::common::tools::{self, TENURE};
-use crate::common::{TestResult, World, on_etcd, soon};
+use crate::common::{TestResult, World, on_etcd, soon, until};
 use serde_json::{Value, json};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -49,8 +49,12 @@ async fn touch(browser: &Browser, event: &str, points: Value) -> TestResult {
 
 /// A script that returns a point in the window, on the link to a name.
 fn place_of(list: &str, name: &str) -> String {
+    place_of_link(&format!("{list} a[href$=\"={name}\"]"))
+}
+
+fn place_of_link(selector: &str) -> String {
     format!(
-        "const at = document.querySelector('{list} a[href$=\"={name}\"]')?.getBoundingClientRect();
+        "const at = document.querySelector('{selector}')?.getBoundingClientRect();
          return at && {{ x: Math.round(at.x + 4), y: Math.round(at.y + at.height / 2) }}"
     )
 }
@@ -506,22 +510,35 @@ async fn the_search_field_stays_while_the_last_name_goes_and_comes_back() -> Tes
 async fn the_list_comes_back_at_the_same_place() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
-        let lease = world.client().lease_grant(600, None).await?.id();
+        // The text of a longer lease wraps at times, which would move the rows before the pointer is there.
+        let lease = world.client().lease_grant(300, None).await?.id();
         for number in 100..200 {
             hold(world, &format!("n{number}"), lease).await?;
         }
         let server = Server::start(world).await?;
         let aim = place_of("#overview", "n170");
         browser.open(&format!("http://{}/", server.address)).await?;
-        browser.sees(&shows("100 of 100 names"), json!(true)).await;
+        browser.sees(&shows("of 5m 0s"), json!(true)).await;
         browser.run("document.querySelector('[href$=n165]').scrollIntoView()").await;
         let place = browser.run(&aim).await;
-        for back in ["history.back()", "document.querySelector('#opened a').click()"] {
+        for back in ["button", "link"] {
             move_mouse(&browser, &place).await?;
             click(&browser).await?;
             browser.sees("return document.title", json!("n170 · tenure")).await;
-            browser.run(back).await;
-            browser.sees(&aim, place.clone()).await;
+            hold(world, &format!("a-{back}"), lease).await?;
+            let listed =
+                async || server.get("/news/0").await.is_ok_and(|news| news.body.contains(&format!("a-{back}")));
+            until("a new name stands above", listed).await;
+            // ChromeDriver can repeat a script that leaves the page.
+            if back == "button" {
+                browser.call("POST", "/back", &json!({})).await?;
+            } else {
+                move_mouse(&browser, &browser.run(&place_of_link("#opened a")).await).await?;
+                click(&browser).await?;
+            }
+            // A row is no whole number of pixels high, but the browser scrolls by whole ones.
+            let is_in_place = format!("return Math.abs((() => {{ {aim} }})()?.y - {}) <= 2", place["y"]);
+            browser.sees(&is_in_place, json!(true)).await;
         }
         world.client().lease_revoke(lease).await?;
         Ok(())

@@ -16,7 +16,7 @@ export const leases = new Map();
 
 const search = /** @type {HTMLInputElement} */ ($("#search"));
 const heads = [...$("#overview").querySelectorAll("th")];
-const view = { search: "", sort: "name", direction: 1, shown: PAGE, scrolled: 0 };
+const view = { search: "", sort: "name", direction: 1, shown: PAGE, scrolled: 0, row: "", rowTop: 0 };
 let now = 0; // the server's time of the last news
 
 /** @param {number[]} counts */
@@ -152,15 +152,33 @@ function changeView(change) {
   }
 }
 
+/** Returns the link of each row, and its distance from the top of the window. */
+function placesOfRows() {
+  const links = [...$("#overview tbody").querySelectorAll("a")];
+  return links.map((link) => ({ row: link.href, rowTop: link.getBoundingClientRect().top }));
+}
+
+/** Rows come and go while the user is away, so the place is that of the first row in the window. */
+function savePlace() {
+  const first = placesOfRows().find(({ rowTop }) => rowTop >= 0);
+  changeView({ scrolled: -document.body.getBoundingClientRect().top, row: "", ...first });
+}
+
+/** The browser cannot do that, because the list is still empty when the page has loaded. */
+function restorePlace() {
+  scrollTo(0, view.scrolled);
+  const first = placesOfRows().find(({ row }) => row === view.row);
+  if (first && view.scrolled > 0) scrollBy(0, first.rowTop - view.rowTop);
+}
+
 /** @param {import("./news.js").News} news */
 export function takeList(news) {
   const isFirst = !now;
   learn(news);
   drawList();
   if (!isFirst) return;
-  // The browser cannot restore the place, because the list is still empty when the page has loaded.
-  scrollTo(0, view.scrolled);
-  addEventListener("pagehide", () => changeView({ scrolled: -document.body.getBoundingClientRect().top }));
+  restorePlace();
+  addEventListener("pagehide", savePlace);
 }
 
 export function startList() {
