@@ -245,5 +245,10 @@ async fn a_guard_that_is_past_its_deadline_writes_nothing_below_its_name() -> Te
     etcd.disconnect(&session);
     soon("it is lost", guard.lost()).await;
     is_refused(guard.txn(plain("name/data")).await);
+
+    // With its next lease, the session has forgotten the hold.
+    etcd.reconnect(&session);
+    soon("the next lease", session.mutex("other").lock()).await?.unlock().await?;
+    is_refused(guard.txn(plain("name/data")).await);
     Ok(())
 }
