@@ -124,9 +124,14 @@ pub(crate) fn log_failure<T>(name: &str, ended: Result<T>) -> Result<T> {
     match &ended {
         // A panic is logged where it is caught.
         Ok(_) | Err(Error::Closed | Error::Lost(Loss::Closed) | Error::Panicked { .. }) => {}
-        Err(error) => tracing::error!(name, %error, "{STOPPED}"),
+        Err(error) => log_stop(name, error),
     }
     ended
+}
+
+/// Logs that `error` has ended the replica's part in `name`.
+pub(crate) fn log_stop(name: &str, error: &Error) {
+    tracing::error!(name, %error, "{STOPPED}");
 }
 
 /// Does the same for an error of the user's work, which need not be printable.

@@ -1,7 +1,6 @@
 //! Leading for as long as a service lives.
 
 use std::future::{Future, pending};
-use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,10 +19,13 @@ use crate::guard::runner::{Runner, WorkEnd};
 use crate::kind::Kind;
 use crate::lock::name_use::NameUse;
 use crate::printable::printable;
-use crate::telemetry::{log_failure, log_failure_of_work};
+use crate::telemetry::{log_failure, log_failure_of_work, log_stop};
 
 /// A term of so many TTLs shows that the replica can work. It is a good term at the default `min_term`.
 const LONG_TERM: u32 = 30;
+
+/// So many panics in a row end a `run`. A [long term](LONG_TERM) that panics counts as the first.
+const MAX_PANICS: u32 = 3;
 
 /// A term watches for requests for revocation from this age on. So the watch delays no hand-off, and a short term costs
 /// etcd none.
@@ -74,7 +76,7 @@ impl Election {
     /// - **If the leadership is lost**, `run` drops the work at once.
     /// - **If the work returns**, `run` resigns and campaigns again, behind the other candidates.
     /// - **If the work panics**, `run` logs that, resigns, and campaigns again after a pause. The next term finds your
-    ///   state as the panic has left it.
+    ///   state as the panic has left it. Repeated panics end the call: see below.
     ///
     /// If renewals fail when this replica is elected, `run` keeps the term, and calls `work` when they are acknowledged
     /// again.
@@ -121,8 +123,10 @@ impl Election {
     /// # Errors
     ///
     /// [`Error::Closed`] if the session is closed before `shutdown`, and the errors of [`campaign`](Self::campaign).
-    /// [`Error::Panicked`] if the work panics in two terms in a row, and the second is shorter than the TTL: then the
-    /// process probably needs a restart. The same if it panics after `shutdown`. `run` has resigned by then.
+    ///
+    /// [`Error::Panicked`] at the third panic in a row, if the last two terms were each shorter than 30 TTLs. The
+    /// process then probably needs a restart, as after a poisoned mutex. Work that always panics later than that never
+    /// ends the call. A panic after `shutdown` is returned at once. `run` has resigned by then.
     ///
     /// # Cancel safety
     ///
@@ -276,7 +280,7 @@ impl Election {
         let mut pauses = backoff::delays_up_to(ttl);
         let mut probation = self.preference.min_term;
         let mut has_failed = false;
-        let mut has_panicked = false;
+        let mut panics = 0;
         let is_try_run = call == LeadingCall::TryRun;
         loop {
             // Campaign. The candidate states its priority for as long as it waits.
@@ -289,17 +293,17 @@ impl Election {
                 never = self.preference.stand(&self.queue, probation) => match never {},
             };
             let elected = Instant::now();
+            let is_long = || elected.elapsed() / LONG_TERM >= ttl;
 
             // If replicas that fail chose their successors, two of them could lead in turn for ever.
             let may_choose = |outcome: &WorkEnd<_>| {
-                let is_long = elected.elapsed() / LONG_TERM >= ttl;
                 match outcome {
                     WorkEnd::Finished(Err(_)) | WorkEnd::Panicked(_) => false,
                     // The end of a `try_run` may be a deployment or a failure, and the next call remembers neither.
-                    WorkEnd::Finished(Ok(())) => is_try_run && is_long,
-                    _ if shutdown.is_cancelled() => !is_try_run || is_long,
+                    WorkEnd::Finished(Ok(())) => is_try_run && is_long(),
+                    _ if shutdown.is_cancelled() => !is_try_run || is_long(),
                     WorkEnd::Heeded(Err(_)) => false,
-                    WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => !has_failed || is_long,
+                    WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => !has_failed || is_long(),
                 }
             };
             let (outcome, resigned) = self.lead(&term, &shutdown, &mut work, may_choose).await;
@@ -308,19 +312,24 @@ impl Election {
 
             // The replica has resigned, so the next leader does not wait for what the caller does with the result.
             let is_short = elected.elapsed() < ttl;
-            let follows_panic = replace(&mut has_panicked, matches!(outcome, WorkEnd::Panicked(_)));
             match outcome {
                 WorkEnd::Panicked(panic) => {
                     let message = panic.message();
                     tracing::error!(name = self.name(), message, "the work of a leader has panicked");
-                    // The last panic may have left what only a restart mends, such as a poisoned mutex.
-                    if is_try_run || shutdown.is_cancelled() || follows_panic && is_short {
-                        return Err(Error::Panicked { message });
+                    let error = Error::Panicked { message };
+                    if is_try_run || shutdown.is_cancelled() {
+                        return Err(error);
+                    }
+                    // The first panic may have left what only a restart mends, such as a poisoned mutex.
+                    panics = if is_long() { 1 } else { panics + 1 };
+                    if panics == MAX_PANICS {
+                        log_stop(self.name(), &error);
+                        return Err(error);
                     }
                 }
                 WorkEnd::Finished(Err(error)) | WorkEnd::Heeded(Err(error)) => return Ok(Err(error)),
                 WorkEnd::Finished(Ok(())) if is_try_run => return resigned.map(Ok),
-                WorkEnd::Finished(Ok(())) | WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => {}
+                WorkEnd::Finished(Ok(())) | WorkEnd::Heeded(Ok(())) | WorkEnd::Dropped => panics = 0,
             }
 
             // Pause after a short term or a panic, so that work that fails at once does not flood etcd with campaigns.
@@ -328,7 +337,7 @@ impl Election {
             if !is_short {
                 pauses.reset();
             }
-            if !is_short && !has_panicked {
+            if !is_short && panics == 0 {
                 continue;
             }
             tokio::select! {

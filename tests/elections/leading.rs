@@ -1,12 +1,14 @@
 //! What a service does with `run` and `try_run`: work that fails, ends or panics, and what the rest of the service sees
 //! of it and can do about it.
 
+use std::assert_matches;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use self::ScriptedTerm::{PanicsAfter, ReturnsAfter};
 use crate::common::log::Log;
 use crate::common::{self, DropFlag, TestResult, World, endless, equals, on_etcd, soon};
 use tenure::testing::FakeEtcd;
@@ -14,6 +16,8 @@ use tenure::{Election, Error, Latest, Leadership, Loss, Role};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+
+const STOPPED: &str = "this replica has stopped taking part";
 
 async fn heed(term: Arc<Leadership>) {
     term.ending().cancelled().await;
@@ -115,34 +119,74 @@ async fn work_that_panics_resigns_and_is_an_error_that_says_so() -> TestResult {
     .await
 }
 
-/// Nobody looks at a spawned `run`. If each panic ended one, nobody would lead after a few.
-#[tokio::test(start_paused = true)]
-async fn a_run_survives_panics_unless_the_next_term_panics_soon() -> TestResult {
-    const TTL: Duration = Duration::from_secs(10);
+/// How a term of [`run_through`] goes.
+#[derive(Clone, Copy)]
+enum ScriptedTerm {
+    ReturnsAfter(Duration),
+    PanicsAfter(Duration),
+}
+
+/// Leads for all `terms`, with a TTL of 10 s, and then shuts down. Also returns the log.
+async fn run_through(terms: &[ScriptedTerm]) -> TestResult<(tenure::Result<()>, String)> {
     let (log, _listening) = Log::of_thread();
-    let election = FakeEtcd::new().session(TTL).await?.election("e");
-    // How long each term lasts, and whether it panics.
-    let script = [(TTL / 10, true), (TTL / 10, false), (TTL / 10, true), (2 * TTL, true), (TTL / 10, true)];
-    let mut terms = script.into_iter().enumerate();
+    let election = FakeEtcd::new().session(Duration::from_secs(10)).await?.election("e");
+    let shutdown = CancellationToken::new();
+    let mut terms = terms.iter().copied().enumerate();
     let work = |_| {
-        let (term, (length, panics)) = terms.next().expect("the last term has ended the run");
+        let (term, shutdown) = (terms.next(), &shutdown);
         async move {
-            sleep(length).await;
-            assert!(!panics, "term {term}");
+            match term {
+                None => shutdown.cancel(),
+                Some((_, ReturnsAfter(length))) => sleep(length).await,
+                Some((number, PanicsAfter(length))) => {
+                    sleep(length).await;
+                    panic!("term {number}");
+                }
+            }
         }
     };
-    let ended = soon("it ends", election.clone().run("", CancellationToken::new(), work)).await;
-    assert!(matches!(&ended, Err(Error::Panicked { message, .. }) if message == "term 4"), "{ended:?}");
-    assert_eq!(log.written().matches("the work of a leader has panicked").count(), 4);
+    let ended = election.run("", shutdown.clone(), work).await;
+    Ok((ended, log.written()))
+}
 
-    // There is no next term, and the work may not have saved its state.
+/// As with a poisoned mutex, which the work locks after a while. Only a restart mends that.
+#[tokio::test(start_paused = true)]
+async fn the_third_panic_in_a_row_ends_a_run() -> TestResult {
+    for lengths in [[0, 0, 0], [11, 11, 11], [301, 299, 299]] {
+        let (ended, log) = run_through(&lengths.map(Duration::from_secs).map(PanicsAfter)).await?;
+        assert_matches!(ended, Err(Error::Panicked { message, .. }) if message == "term 2", "{lengths:?}");
+        assert_eq!(log.matches("the work of a leader has panicked").count(), 3);
+        assert_eq!(log.matches(STOPPED).count(), 1, "{log}");
+    }
+    Ok(())
+}
+
+/// Nobody looks at a spawned `run`. If rare panics ended one, nobody would lead after a few.
+#[tokio::test(start_paused = true)]
+async fn a_run_survives_panics_with_a_long_or_a_good_term_in_between() -> TestResult {
+    let soon = PanicsAfter(Duration::from_secs(1));
+    let late = PanicsAfter(Duration::from_secs(301));
+    let good = ReturnsAfter(Duration::from_secs(1));
+    for terms in [&[late; 10][..], &[soon, soon, late, soon, late], &[soon, soon, good, soon, soon]] {
+        let (ended, log) = run_through(terms).await?;
+        ended?;
+        assert!(!log.contains(STOPPED), "{log}");
+    }
+    Ok(())
+}
+
+/// There is no next term, and the work may not have saved its state.
+#[tokio::test(start_paused = true)]
+async fn a_panic_after_the_shutdown_is_returned() -> TestResult {
+    let (log, _listening) = Log::of_thread();
+    let election = FakeEtcd::new().session(Duration::from_secs(10)).await?.election("e");
     let shutdown = CancellationToken::new();
     let work = |_| async {
         shutdown.cancel();
         panic!("while saving")
     };
-    let ended = election.run("", shutdown.clone(), work).await;
-    assert!(matches!(ended, Err(Error::Panicked { .. })), "{ended:?}");
+    assert_matches!(election.run("", shutdown.clone(), work).await, Err(Error::Panicked { .. }));
+    assert!(!log.written().contains(STOPPED), "it was told to stop");
     Ok(())
 }
 
