@@ -3,6 +3,7 @@
 //! 1. Of a URL, only scheme, host and port stay. A path or a query can be a secret, too.
 //! 2. Elsewhere, the value of `password=` is masked.
 //! 3. People do not escape their passwords. So where it is unclear whether one has ended, this masks more.
+//! 4. The time is linear. An error can quote megabytes, so no URL causes a search through all the text behind it.
 
 const MASK: &str = "***";
 
@@ -16,20 +17,20 @@ pub(super) fn without_credentials(text: &str) -> String {
 
 fn without_secrets_of_urls(mut text: &str) -> String {
     let mut masked = String::new();
+    let length_without_at = text.rsplit_once('@').map_or(text, |(_, end)| end).len();
     while let Some(start) = text.find("://") {
         let (before, rest) = text.split_at(start + "://".len());
         let is_in_quotes = text[..start].trim_end_matches(|letter: char| letter.is_alphanumeric()).ends_with('"');
-        let mut url = first_word(rest);
-        if is_in_quotes {
-            url = before_closing_quote(url);
-        }
-        url = url.trim_end_matches(PUNCTUATION);
+        let word = if is_in_quotes { first_word_in_quotes(rest) } else { first_word(rest) };
+        let mut url = word.trim_end_matches(PUNCTUATION);
         masked.push_str(before);
         match host_of(url) {
             Some(host) => masked.push_str(&host),
             None => {
                 masked.push_str(MASK);
-                url = with_rest_of_password(url, rest);
+                if rest.len() > length_without_at {
+                    url = with_rest_of_password(url, rest);
+                }
             }
         }
         text = &rest[url.len()..];
@@ -37,10 +38,12 @@ fn without_secrets_of_urls(mut text: &str) -> String {
     masked + text
 }
 
-/// A quote that a letter follows is a part of a password.
-fn before_closing_quote(word: &str) -> &str {
-    let is_closing = |index: &usize| word[index + 1..].starts_with(PUNCTUATION);
-    word.match_indices('"').map(|(index, _)| index).find(is_closing).map_or(word, |end| &word[..end])
+/// The word also ends at the closing quote. A quote that a letter follows is a part of a password.
+fn first_word_in_quotes(text: &str) -> &str {
+    let is_end = |&(index, letter): &(usize, char)| {
+        letter.is_whitespace() || letter == '"' && text[index + 1..].starts_with(PUNCTUATION)
+    };
+    text.char_indices().find(is_end).map_or(text, |(end, _)| &text[..end])
 }
 
 /// Returns what may be shown of the part of a URL after its `://`. Returns `None` if its host may be a part of a
@@ -98,7 +101,10 @@ fn first_word(text: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proptest::prelude::*;
+    use rustix::time::{ClockId, clock_gettime};
 
     use super::*;
 
@@ -168,6 +174,21 @@ mod tests {
     fn text_without_secrets_stays() {
         for text in ["", "wrong password for me@example.com", "https://host: no mail for me@example.com", "a://"] {
             assert_eq!(without_credentials(text), text);
+        }
+    }
+
+    /// An error can quote a whole reply, and masking blocks the thread. The thread's own clock leaves other tests out.
+    #[test]
+    fn the_time_grows_with_the_length_and_not_with_its_square() {
+        let now = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
+        for item in [r#"{"url":"https://host/1"},"#, "://a:b ", r#""://a:b","#, "://a:b@c/@ ", "password='"] {
+            let [short, long] = [16_000, 32 * 16_000].map(|length| {
+                let text = item.repeat(length / item.len());
+                let begun = now();
+                without_credentials(&text);
+                now() - begun
+            });
+            assert!(long < 5 * 32 * short, "{item}: {short:?}, and {long:?} for 32 times as much");
         }
     }
 
