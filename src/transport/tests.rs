@@ -1,5 +1,6 @@
 //! Names with several addresses, or none, which the resolver of a test machine does not offer.
 
+use std::assert_matches;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -114,6 +115,41 @@ async fn a_name_of_separate_etcds_is_refused() {
         let Err(Error::InvalidOption { reason, .. }) = session else { panic!("{session:?}") };
         assert!(found.iter().all(|at| reason.contains(&at.to_string())), "{reason}");
     }
+}
+
+/// A name server whose answer, and the time that it takes, a test can change. Without an answer, it fails.
+fn changing_name_server(answer: &watch::Sender<(Duration, Option<Vec<SocketAddr>>)>) -> Lookup {
+    let answer = answer.subscribe();
+    Arc::new(move |_, _| {
+        let (delay, found) = answer.borrow().clone();
+        sleep(delay).map(|()| found.ok_or_else(|| io::Error::other("no answer"))).boxed()
+    })
+}
+
+#[tokio::test]
+async fn a_name_of_separate_etcds_is_refused_until_it_is_corrected_also_if_its_look_up_is_slow_or_fails() {
+    const SLOW: Duration = Duration::from_millis(1_200);
+    let (one, other) = tokio::try_join!(Etcd::start(), Etcd::start()).unwrap();
+    let both = [addresses(&one), addresses(&other)].concat();
+    let answer = watch::Sender::new((Duration::ZERO, Some(both.clone())));
+    let (transport, client) = connect(&["etcd.example:2379"], changing_name_server(&answer)).await;
+    put(&client).await;
+    let open = async || Session::builder(client.clone()).ttl(LIMIT).patience(LIMIT).open().await;
+    for next in [(Duration::ZERO, None), (SLOW, Some(both))] {
+        answer.send_replace(next);
+        assert_matches!(open().await, Err(Error::InvalidOption { reason, .. }) if reason.contains("separate etcds"));
+    }
+
+    // Each try gets the answer to an earlier look-up.
+    answer.send_replace((SLOW, Some(vec![link(&transport).at])));
+    let begun = Instant::now();
+    let session = loop {
+        match open().await {
+            Ok(session) => break session,
+            Err(error) => assert!(begun.elapsed() < LIMIT, "{error}"),
+        }
+    };
+    session.close().await.unwrap();
 }
 
 /// `localhost` has an address in each family, and etcd usually listens at one.
@@ -304,6 +340,21 @@ async fn a_session_waits_for_its_first_look_up() {
     connected.unwrap().client.get("key", None).await.expect("no second look-up is needed");
     let said = impatient.err().expect("its patience is too short").to_string();
     assert!(said.ends_with("the DNS look-up of etcd.example takes longer than 2s"), "{said}");
+}
+
+/// Otherwise a client that opens a session only now and then would be refused for ever.
+#[tokio::test(start_paused = true)]
+async fn a_look_up_that_nobody_has_awaited_replaces_the_last_addresses() {
+    let [old, new] = [1, 2].map(|host| vec![SocketAddr::from(([127, 0, 0, host], 2379))]);
+    let answer = watch::Sender::new((Duration::ZERO, Some(old.clone())));
+    let names = Names::new(changing_name_server(&answer), Arc::default());
+    let endpoint = "http://etcd.example:2379".parse().unwrap();
+    let resolve = async || names.resolve(&endpoint, Earlier::Usable).await.unwrap();
+    assert_matches!(resolve().await, Outcome::New(found) if found == old);
+    answer.send_replace((Duration::from_secs(5), Some(new.clone())));
+    assert_matches!(resolve().await, Outcome::Earlier(found, _) if found == old);
+    sleep(Duration::from_secs(60)).await;
+    assert_matches!(resolve().await, Outcome::Earlier(found, _) if found == new);
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,6 +44,8 @@ pub(crate) enum Outcome<T, E = io::Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Earlier {
     Usable,
+    /// The same for a caller who cannot wait for the [`REFRESH_TIMEOUT`], but only so long.
+    UsableAfter(Duration),
     Useless,
 }
 
@@ -73,9 +75,14 @@ where
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let last = self.last().filter(|_| earlier == Earlier::Usable);
-        let limit = if last.is_some() { REFRESH_TIMEOUT } else { FIRST_ATTEMPT_TIMEOUT };
-        let found = match timeout(limit, self.attempt(begin)).await {
+        let attempt = self.attempt(begin);
+        let last = self.last().filter(|_| earlier != Earlier::Useless);
+        let limit = match (&last, earlier) {
+            (None, _) => FIRST_ATTEMPT_TIMEOUT,
+            (Some(_), Earlier::UsableAfter(limit)) => limit,
+            (Some(_), _) => REFRESH_TIMEOUT,
+        };
+        let found = match timeout(limit, attempt).await {
             Ok((found, _)) => self.take(found),
             Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, TooLong(what.to_owned(), limit)).into())),
         };
@@ -109,11 +116,13 @@ where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
         let mut state = self.state();
-        let is_fresh = |attempt: &Attempt<T, E>| {
-            attempt.clone().now_or_never().is_none_or(|(_, at)| at.elapsed() < OUTCOME_RETENTION)
-        };
-        if let Some(attempt) = state.attempt.clone().filter(is_fresh) {
-            return attempt;
+        if let Some(attempt) = state.attempt.clone() {
+            match attempt.clone().now_or_never().filter(|(_, at)| at.elapsed() >= OUTCOME_RETENTION) {
+                None => return attempt,
+                // It says nothing about now, but is newer than the last success.
+                Some((Ok(value), _)) => state.last = Some(value),
+                Some((Err(_), _)) => {}
+            }
         }
         // In a task of its own, so that it goes on if its caller gives up.
         let task = tokio::spawn(begin().map(|found| (found.map_err(Arc::new), Instant::now())));

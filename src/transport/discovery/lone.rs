@@ -8,6 +8,7 @@
 //!    that has ended is unknown everywhere. No error proves anything.
 //! 4. One name can stand for several etcds. So the [`siblings`] of the member's address count like endpoints.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,6 +28,9 @@ use crate::transport::warnings;
 
 /// For so long at most, an endpoint that is silent delays the session of a lone member.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The part of that time for the look-up of a name. After it, the name's last addresses are asked.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What an endpoint has said of the lease.
 enum LeaseAnswer {
@@ -93,8 +97,11 @@ impl Route {
         link: &Link,
         lease: i64,
     ) -> LeaseAnswer {
-        let Ok(Outcome::New(addresses)) = self.names.resolve(endpoint.uri(), Earlier::Usable).await else {
-            return LeaseAnswer::Nothing;
+        let addresses = match self.names.resolve(endpoint.uri(), Earlier::UsableAfter(LOOK_UP_TIMEOUT)).await {
+            Ok(Outcome::New(addresses)) => addresses,
+            Ok(Outcome::Earlier(last, why)) if why.kind() == io::ErrorKind::TimedOut || last.contains(&link.at) => last,
+            // The name of another endpoint may have been deleted to correct the set-up.
+            Ok(Outcome::Earlier(..)) | Err(_) => return LeaseAnswer::Nothing,
         };
         let ask = async |at| {
             // With facts of its own: what another etcd answers says nothing of the session's way.
