@@ -46,6 +46,12 @@ async fn catch_up(mut client: Client, slot: Arc<ScheduledSlot>) -> anyhow::Resul
         // The first slot writes it before the work. Otherwise a failure would lose this day.
         None => finish(today - 1).await.map(|_| today - 1)?,
     };
+    // A clock that was ahead has moved it. Without this error, each night until then would do nothing, and succeed.
+    anyhow::ensure!(
+        finished <= today + 1,
+        "the cursor is at day {finished}, but today is day {today}: \
+         set the key {CURSOR} to the last day that was really reported"
+    );
     for day in finished + 1..=today {
         report(day, &slot).await?;
         finish(day).await?;

@@ -150,6 +150,18 @@ async fn the_nightly_job_makes_up_for_the_last_night_and_ends_when_it_is_stopped
     stop(nightly).await.map(drop)
 }
 
+/// A clock that was once ahead leaves such a cursor. Each night until then would do nothing, and succeed.
+#[tokio::test]
+#[ignore = "needs the examples built"]
+async fn the_nightly_job_fails_if_its_cursor_is_in_the_future() -> TestResult {
+    let etcd = Etcd::start().await?;
+    let today = std::time::UNIX_EPOCH.elapsed()?.as_secs() / (24 * 3_600);
+    etcd.client().await?.put("report-cursor", (today + 30).to_string(), None).await?;
+    let mut nightly = Running::start(command_on(&etcd, "nightly"))?;
+    while !nightly.line().await?.contains("set the key report-cursor to the last day that was really reported") {}
+    stop(nightly).await.map(drop)
+}
+
 #[tokio::test]
 #[ignore = "needs the examples built"]
 async fn the_nightly_job_does_each_day_since_its_cursor_oldest_first() -> TestResult {
