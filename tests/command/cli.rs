@@ -828,3 +828,19 @@ async fn it_explains_itself() -> TestResult {
     })
     .await
 }
+
+/// Whoever builds a package saves these pages, so they must show nothing of that environment.
+#[tokio::test]
+async fn each_manual_page_names_the_variables_without_their_values() -> TestResult {
+    let variables = ["ETCDCTL_ENDPOINTS", "ETCDCTL_USER", "ETCDCTL_PASSWORD", "TENURE_NAMESPACE", "TENURE_LEASE_DIR"];
+    for page in [&["man"][..], &["man", "lock"], &["man", "once"], &["man", "serve"]] {
+        let mut command = common::tools::command(TENURE);
+        command.args(page).envs(variables.map(|name| (name, "SECRET/")));
+        let text = String::from_utf8(output(command).await?.stdout)?;
+        for name in variables {
+            assert!(text.contains(&format!("\\fB{name}\\fR environment variable")), "{page:?} lacks {name}");
+        }
+        assert!(!text.contains("SECRET"), "{text}");
+    }
+    Ok(())
+}
