@@ -1,6 +1,6 @@
 # Alert rules for Prometheus. The thresholds are for a TTL of 10 s: adapt them to yours.
-# What begins with tenure_cluster comes from `tenure serve`, everything else from services with the feature `metrics`
-# or `metrics-0-25`. Their exporter must publish histograms as summaries: see docs/guide/observability.md.
+# What begins with tenure_cluster comes from `tenure serve`, everything else from services with the feature `metrics`.
+# Their exporter must publish histograms as summaries: see docs/guide/observability.md.
 groups:
   - name: tenure
     rules:

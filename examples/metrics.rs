@@ -4,8 +4,6 @@
 //! <http://127.0.0.1:9464/metrics>, or the address that you give, while six workers take a lock in turn. Then it prints
 //! what it serves.
 //!
-//! With `metrics-exporter-prometheus` 0.19, switch on the feature `metrics-0-25` instead, or nothing is exported.
-//!
 //! ```text
 //! cargo run --features metrics --example metrics
 //! cargo run --features metrics --example metrics -- 127.0.0.1:9999

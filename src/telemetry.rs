@@ -3,7 +3,7 @@
 //! A subscriber or a recorder may panic, as on a full disk. If the thread is unwinding already, that aborts the
 //! process. So whatever a `Drop` tells them goes through [`outside_panic`].
 #![cfg_attr(
-    not(any(feature = "metrics", feature = "metrics-0-25")),
+    not(feature = "metrics-0-25"),
     allow(unused_variables, dead_code, reason = "what is measured goes nowhere")
 )]
 
@@ -22,15 +22,14 @@ use crate::kind::Kind;
 use crate::sync::lock;
 use crate::token::FencingToken;
 
-/// Whether any version of the `metrics` facade is switched on.
-pub(crate) const HAS_METRICS: bool = cfg!(any(feature = "metrics", feature = "metrics-0-25"));
+/// Whether any version of the `metrics` facade is switched on. The feature `metrics` includes this one.
+pub(crate) const HAS_METRICS: bool = cfg!(feature = "metrics-0-25");
 
 const STOPPED: &str = "this replica has stopped taking part";
 
 /// Runs `$code` for each version of the facade that is switched on, with `metrics` as the name of that version.
 ///
-/// Each version has its own recorder. If another crate of the program switches on the second feature, the exporter of
-/// the first must still get everything.
+/// Each version has its own recorder, and nothing tells which of them the program's exporter will install.
 macro_rules! record {
     ($code:expr) => {
         #[cfg(feature = "metrics")]

@@ -273,7 +273,7 @@ fn value(page: &PrometheusHandle, series: &str) -> Option<f64> {
 async fn metrics_count_what_happens() -> TestResult {
     let recorder = PrometheusBuilder::new().build_recorder();
     let page = recorder.handle();
-    let _recording = metrics::set_default_local_recorder(&recorder);
+    let _recording = metrics_0_25::set_default_local_recorder(&recorder);
     let has = |line: &str| page.render().lines().any(|found| found == line);
     on_etcd(async |world| {
         let session = session(world).await?;
@@ -329,7 +329,7 @@ async fn metrics_count_what_happens() -> TestResult {
 async fn metrics_count_streams_that_break() -> TestResult {
     let recorder = PrometheusBuilder::new().build_recorder();
     let page = recorder.handle();
-    let _recording = metrics::set_default_local_recorder(&recorder);
+    let _recording = metrics_0_25::set_default_local_recorder(&recorder);
     on_etcd(async |world| {
         let session = session(world).await?;
         let guard = session.mutex("name").lock().await?;
@@ -353,7 +353,7 @@ async fn metrics_count_streams_that_break() -> TestResult {
 async fn gauges_say_who_leads_and_how_the_lease_is() -> TestResult {
     let recorder = PrometheusBuilder::new().build_recorder();
     let page = recorder.handle();
-    let _recording = metrics::set_default_local_recorder(&recorder);
+    let _recording = metrics_0_25::set_default_local_recorder(&recorder);
     let leading = async || value(&page, "tenure_leading{name=\"office\"}");
     let sessions = async || {
         ["safe", "jeopardy", "lost"].map(|health| value(&page, &format!("tenure_sessions{{health=\"{health}\"}}")))

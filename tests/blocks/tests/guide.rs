@@ -1,5 +1,6 @@
 //! The blocks of the guide that need further crates do what their pages say.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,15 +106,21 @@ async fn a_schedule_follows_summer_time() -> Result<()> {
     Ok(())
 }
 
-/// An exporter on another version of the facade compiles, and gets nothing.
+/// Returns the names and labels on a page for Prometheus, without the values.
+fn series(page: &str) -> BTreeSet<&str> {
+    page.lines().filter(|line| line.starts_with("tenure_")).filter_map(|line| line.split(' ').next()).collect()
+}
+
+/// Each version of the facade has its own recorder. An exporter on one that the crate leaves out gets nothing.
 #[tokio::test]
-async fn the_exporter_of_the_page_gets_the_metrics() -> Result<()> {
+async fn the_exporter_of_the_page_and_an_older_one_get_the_metrics() -> Result<()> {
     let exporter = include_str!("../Cargo.toml").lines().find(|line| line.starts_with("metrics-exporter"));
     assert!(exporter.is_some_and(|line| include_str!("../../../docs/guide/observability.md").contains(line)));
 
     let etcd = Etcd::start().await?;
     let endpoints = etcd.endpoints();
     let address = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    let older = older_exporter::PrometheusBuilder::new().install_recorder()?;
     block!(observability, 2);
     let scrape = async || {
         let mut stream = TcpStream::connect(address).await?;
@@ -125,14 +132,20 @@ async fn the_exporter_of_the_page_gets_the_metrics() -> Result<()> {
 
     let _term = session.election("exported").campaign("").await?;
     let page = scrape().await?;
-    for series in [
+    for line in [
         r#"tenure_leading{name="exported"} 1"#,
         r#"tenure_wait_seconds{kind="election",quantile="0.99"}"#,
         "tenure_jeopardies_total",
         r#"tenure_sessions{health="safe"}"#,
     ] {
-        assert!(page.contains(series), "{series} is not in {page}");
+        assert!(page.contains(line), "{line} is not in {page}");
     }
     assert!(!page.contains(r#"tenure_sessions{health="safe"} 0"#), "nothing counts the sessions");
+
+    let (_, page) = page.split_once("\r\n\r\n").expect("a body");
+    let older = older.render();
+    let missing: Vec<_> = series(page).difference(&series(&older)).copied().collect();
+    assert!(missing.is_empty(), "{missing:?} are not in {older}");
+    assert!(older.contains(r#"tenure_leading{name="exported"} 1"#), "{older}");
     Ok(())
 }
