@@ -53,7 +53,7 @@ pub(crate) struct HoldOptions {
     #[arg(long, value_enum, default_value_t = OnRevocation::Ignore)]
     pub(crate) on_revocation: OnRevocation,
     /// Kill CMD and its processes this long after they were told to end; 0 for never. Without it, only processes that
-    /// outlive CMD are killed, after 30s, and none after a signal to `tenure`.
+    /// outlive CMD are killed, after 30s, or up to 40s if CMD has failed, and none after a signal to `tenure`.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) kill_after: Option<Duration>,
     /// Print nothing about a long wait, a skipped slot, an ignored variable, or what a failed CMD has left, unless
