@@ -71,12 +71,12 @@ async fn each_form_of_a_mutex_gets_a_free_lock() -> Result<()> {
     block!(locks, 2);
     let (mutex, deadline, cancel) = (session.mutex("jobs/reindex"), Instant::now() + TTL, CancellationToken::new());
     block!(locks, 3);
-    block!(locks, 4);
-    guard.unlock().await?;
     block!(locks, 5);
     guard.unlock().await?;
+    block!(locks, 6);
+    guard.unlock().await?;
     let mut progress = interval(Duration::from_secs(1));
-    block!(locks, 7);
+    block!(locks, 8);
     Ok(guard.unlock().await?)
 }
 
@@ -90,7 +90,7 @@ async fn no_work_follows_a_try_a_deadline_or_a_cancellation_while_the_lock_is_ta
 
     let deadline = Instant::now();
     let waited = async {
-        block!(locks, 4);
+        block!(locks, 5);
         guard.unlock().await
     };
     assert!(matches!(waited.await, Err(Error::NotFree { .. })));
@@ -98,8 +98,41 @@ async fn no_work_follows_a_try_a_deadline_or_a_cancellation_while_the_lock_is_ta
     let cancel = CancellationToken::new();
     let stop = cancel.clone();
     tokio::spawn(async move { stop.cancel() });
-    block!(locks, 5);
+    block!(locks, 6);
     panic!("it goes on with {guard:?}")
+}
+
+/// A caller that is turned away must not queue, and a permit must last until its call has ended.
+#[tokio::test]
+async fn a_semaphore_keeps_further_callers_out_of_the_queue() -> Result<()> {
+    let (_etcd, session) = start().await?;
+    let mutex = session.mutex("name");
+    let held = mutex.lock().await?;
+    let callers = Arc::new(tokio::sync::Semaphore::new(4));
+    let call = || {
+        let (mutex, callers, limit) = (mutex.clone(), callers.clone(), Duration::from_secs(600));
+        tokio::spawn(async move {
+            block!(locks, 4);
+            Ok(())
+        })
+    };
+    let admitted = [call(), call(), call(), call()];
+    soon("four callers queue", async {
+        while mutex.queue().await?.len() < 5 {
+            sleep(Duration::from_millis(5)).await;
+        }
+        anyhow::Ok(())
+    })
+    .await?;
+
+    assert_eq!(soon("a refusal", call()).await?.unwrap_err().to_string(), "busy");
+    assert_eq!(mutex.queue().await?.len(), 5);
+
+    held.unlock().await?;
+    for call in admitted {
+        soon("an admitted call ends", call).await??;
+    }
+    soon("the permits are back", call()).await?
 }
 
 #[tokio::test]
@@ -112,7 +145,7 @@ async fn a_cancellation_ends_the_work_and_frees_the_lock() -> Result<()> {
         cancel.cancel();
         pending::<Result<()>>()
     };
-    block!(locks, 6);
+    block!(locks, 7);
     assert!(cancel.is_cancelled() && mutex.try_lock_for(TTL).await.is_ok());
     Ok(())
 }
@@ -120,12 +153,12 @@ async fn a_cancellation_ends_the_work_and_frees_the_lock() -> Result<()> {
 #[tokio::test]
 async fn readers_and_permits_share() -> Result<()> {
     let (_etcd, session) = start().await?;
-    block!(locks, 8);
+    block!(locks, 9);
     reader.unlock().await?;
     let _writer = writer.granted().await?;
     assert!(matches!(config.try_read().await, Err(Error::NotFree { .. })));
 
-    block!(locks, 9);
+    block!(locks, 10);
     let other = session.semaphore("gpu", 6).acquire().await;
     assert!(matches!(other, Err(Error::CapacityMismatch { stored: 4, asked: 6, .. })), "{other:?}");
     drop([one, three]);
@@ -137,7 +170,7 @@ fn a_program_without_async_code_locks() -> Result<()> {
     let outer = tokio::runtime::Runtime::new()?;
     let etcd = outer.block_on(Etcd::start())?;
     let endpoints = etcd.endpoints();
-    block!(locks, 10);
+    block!(locks, 11);
     Ok(())
 }
 
@@ -489,7 +522,7 @@ async fn a_ticket_keeps_its_place_through_an_outage() -> Result<()> {
         let holder = mutex.lock().await?;
         let waiting = async {
             let mut progress = interval(Duration::from_secs(1));
-            block!(locks, 7);
+            block!(locks, 8);
             anyhow::Ok(guard.token())
         };
         let outage = async {
