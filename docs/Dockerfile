@@ -1,5 +1,6 @@
 # The command `tenure`: docker build -f docs/Dockerfile -t tenure .
-FROM rust:1-bookworm AS build
+# Trixie is Debian 13, as in the image below.
+FROM rust:1.100-trixie AS build
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends protobuf-compiler libprotobuf-dev \
     && rm -rf /var/lib/apt/lists/*
