@@ -2,8 +2,11 @@
 // that others can be compared with it on the same machine and the same server.
 //
 // Every subcommand but fleet prints exactly one JSON object on one line. One that does not exist exits with notOffered.
-
-//go:debug default=go1.24
+//
+// The directive below is for the build from Debian's packages. That runs in GOPATH mode, which ignores the version in
+// go.mod, and would take the defaults of Go 1.20.
+//
+//go:debug default=go1.27
 package main
 
 import (
