@@ -177,7 +177,6 @@ impl Epoch {
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::convert::Infallible;
     use std::future::ready;
     use std::sync::Mutex;
 
@@ -200,9 +199,9 @@ mod tests {
                 let header = Some(PbResponseHeader { revision, ..PbResponseHeader::default() });
                 ready(Ok::<_, Status>(Response::new(PbRangeResponse { header, ..PbRangeResponse::default() })))
             });
-            async move { Ok::<_, Infallible>(Grpc::new(ProstCodec::default()).unary(read, request).await) }
+            async move { Ok::<_, !>(Grpc::new(ProstCodec::default()).unary(read, request).await) }
         });
-        let etcd = Channel::Custom(BoxCloneSyncService::new(tower::ServiceExt::map_err(etcd, |never| match never {})));
+        let etcd = Channel::Custom(BoxCloneSyncService::new(tower::ServiceExt::map_err(etcd, |never| never)));
         Kv::new(Client::from_channel(etcd, None).await.unwrap().kv_client())
     }
 

@@ -8,7 +8,6 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -73,7 +72,7 @@ impl Preference {
     }
 
     /// Tells the leader of a candidate's priority, until this is dropped.
-    pub(super) async fn stand(self, queue: &QueueHandle, probation: Duration) -> Infallible {
+    pub(super) async fn stand(self, queue: &QueueHandle, probation: Duration) -> ! {
         tokio::select! {
             never = Box::pin(self.state_rank(queue)) => never,
             never = self.announce(queue, probation) => never,
@@ -81,7 +80,7 @@ impl Preference {
     }
 
     /// States the replica's rank under each of its leases, until this is dropped.
-    async fn state_rank(self, queue: &QueueHandle) -> Infallible {
+    async fn state_rank(self, queue: &QueueHandle) -> ! {
         let core = queue.session().core();
         while self.priority > 0
             && let (Ok(name), Ok(lease)) = (queue.name(), core.lease().await)
@@ -89,7 +88,7 @@ impl Preference {
             let key = OwnKey::message(core, &lease, name.beside(RANKS));
             tokio::select! {
                 () = lease.over() => {}
-                never = self.publish(queue, &key) => match never {},
+                never = self.publish(queue, &key) => never,
             }
             drop((key, lease));
             core.safe().await;
@@ -98,7 +97,7 @@ impl Preference {
     }
 
     /// Announces a candidate's priority whenever its lease has been safe for `probation`, until this is dropped.
-    async fn announce(self, queue: &QueueHandle, probation: Duration) -> Infallible {
+    async fn announce(self, queue: &QueueHandle, probation: Duration) -> ! {
         let core = queue.session().core();
         let health = queue.session().health();
         // The campaign reports a bad name and a closed session.
@@ -113,7 +112,7 @@ impl Preference {
             tokio::select! {
                 () = lease.over() => {}
                 _ = health.wait_for(|health| !health.is_safe()) => {}
-                never = announcing => match never {},
+                never = announcing => never,
             }
             drop((key, lease));
             core.safe().await;
@@ -122,7 +121,7 @@ impl Preference {
     }
 
     /// Writes the priority into `key`.
-    async fn publish(self, queue: &QueueHandle, key: &OwnKey) -> Infallible {
+    async fn publish(self, queue: &QueueHandle, key: &OwnKey) -> ! {
         let causes = LoggedCauses::default();
         while let Err(error) = key.write(to_bytes(&Announcement { priority: self.priority })).await {
             causes.once(&error, || {
@@ -136,7 +135,7 @@ impl Preference {
     /// Completes when the term has lasted its minimum, and a candidate with a higher priority is next in the queue.
     pub(super) async fn outranked(self, queue: &QueueHandle, term: &Leadership) {
         tokio::select! {
-            never = Box::pin(self.state_rank(queue)) => match never {},
+            never = Box::pin(self.state_rank(queue)) => never,
             () = self.wait_for_better(queue, term) => term.is_outranked.store(true, Ordering::Relaxed),
         }
     }

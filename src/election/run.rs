@@ -290,7 +290,7 @@ impl Election {
                 guard = self.queue.lock(Rule::ELECTION, value.clone()) => {
                     Arc::new(Leadership::of_run(guard?, shutdown.child_token()))
                 }
-                never = self.preference.stand(&self.queue, probation) => match never {},
+                never = self.preference.stand(&self.queue, probation) => never,
             };
             let elected = Instant::now();
             let is_long = || elected.elapsed() / LONG_TERM >= ttl;

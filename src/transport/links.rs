@@ -2,7 +2,6 @@
 
 mod supervisor;
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -161,7 +160,7 @@ impl Links {
     }
 
     /// Sends a request, and meanwhile lets `watch` run on the link that has taken it.
-    pub(super) async fn send_beside<F: Future<Output = Infallible>>(
+    pub(super) async fn send_beside<F: Future<Output = !>>(
         &self,
         request: Request<Body>,
         origin: Origin,
@@ -181,7 +180,7 @@ impl Links {
             let outcome = tokio::select! {
                 biased;
                 outcome = exchange.send(&link, head.clone(), origin) => outcome,
-                never = watch(link.clone()) => match never {},
+                never = watch(link.clone()) => never,
             };
             let error = match outcome {
                 Ok(response) => {

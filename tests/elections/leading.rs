@@ -2,7 +2,6 @@
 //! of it and can do about it.
 
 use std::assert_matches;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -57,7 +56,7 @@ async fn work_that_fails_resigns_and_its_error_comes_back() -> TestResult {
 async fn work_that_is_done_ends_a_try_run() -> TestResult {
     on_etcd(async |world: &World| {
         let election = world.session().await?.election("e");
-        let work = |_| async { Ok::<(), Infallible>(()) };
+        let work = |_| async { Ok::<(), !>(()) };
         soon("it ends", election.clone().try_run("us", CancellationToken::new(), work)).await??;
         assert!(election.leader().await?.is_none());
         Ok(())
@@ -74,7 +73,7 @@ async fn a_try_run_goes_on_after_a_term_that_was_ended_by_others() -> TestResult
         let shutdown = CancellationToken::new();
         let work = |term| async {
             heed(term).await;
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         };
         let role = election.role();
         let running = tokio::spawn(election.clone().try_run("us", shutdown.clone(), work));
@@ -110,7 +109,7 @@ async fn work_that_panics_resigns_and_is_an_error_that_says_so() -> TestResult {
         assert!(election.leader().await?.is_none(), "it has resigned before");
 
         // Where the closure itself panics, too.
-        let panics = |_: Arc<Leadership>| -> std::future::Ready<Result<(), Infallible>> { panic!("at once") };
+        let panics = |_: Arc<Leadership>| -> std::future::Ready<Result<(), !>> { panic!("at once") };
         let ended = soon("it ends", election.clone().try_run("us", CancellationToken::new(), panics)).await;
         assert!(matches!(ended, Err(Error::Panicked { .. })), "{ended:?}");
         assert!(election.leader().await?.is_none());

@@ -1,7 +1,6 @@
 //! A member of etcd: an HTTP/2 server that decides whether and when a request reaches the store.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
 use std::pin::pin;
@@ -80,7 +79,7 @@ impl Line {
     }
 
     /// The headers leave with the first reply, as etcd's do.
-    async fn respond(mut self, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    async fn respond(mut self, request: Request<Incoming>) -> Result<Response<Body>, !> {
         count(Figure::Requests);
         if self.has(&Fault::Spread) {
             self.member = fastrand::usize(look(Cluster::all));

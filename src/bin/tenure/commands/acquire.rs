@@ -257,7 +257,7 @@ pub(super) async fn wait(
             output.note(format_args!("{name}: waiting{}", wanted.obstacle(session).await));
             has_told = true;
         }
-        std::future::pending().await
+        std::future::pending::<!>().await
     };
     let waited = tokio::select! {
         waited = acquire(session.clone(), wanted.limit.remaining()) => match waited {
@@ -268,7 +268,7 @@ pub(super) async fn wait(
             Err(Error::NotFree { .. } | Error::KeyTaken { .. }) => Waited::NotFree,
             waited => waited.map_err(|error| Failure::of(name, &error))?,
         },
-        () = telling => unreachable!("it never completes"),
+        never = telling => never,
     };
 
     match waited {

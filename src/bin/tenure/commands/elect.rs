@@ -46,7 +46,7 @@ pub(crate) async fn elect(common: &Common, elect: Elect, output: Output) -> Resu
         };
         let term = tokio::select! {
             term = campaign => term?,
-            never = election.stand() => match never {},
+            never = election.stand() => never,
         };
         check.elected(&term);
         Ok(Waited::Held(if priority.is_some() { Hold::Ranked(term, election.into()) } else { Hold::Leadership(term) }))
