@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 
 use super::partition::Wanted;
 use super::view::{View, Views};
@@ -22,7 +22,7 @@ type NewPartitions = Vec<(u32, Arc<Wanted>)>;
 pub(super) struct Share {
     new: UnboundedReceiver<Result<NewPartitions>>,
     given_up: UnboundedSender<u32>,
-    _stop: DropGuard,
+    _stop: tokio_util::sync::DropGuard,
 }
 
 struct ShareFollower {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::writer::{KeyWriter, Unwritten};
@@ -41,7 +41,7 @@ pub(crate) struct OwnKey {
     orders: UnboundedSender<Order>,
     limit: Duration,
     number: Option<u64>,
-    given_up: DropGuard,
+    given_up: tokio_util::sync::DropGuard,
     deleted: oneshot::Receiver<Result<()>>,
 }
 

@@ -9,7 +9,6 @@ use futures_util::future::{BoxFuture, FutureExt, Shared};
 use http::{Request, Response};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, body::Body};
 use tower::BoxError;
@@ -62,7 +61,7 @@ type SearchOutcome = Shared<BoxFuture<'static, Result<Found, Failed>>>;
 #[derive(Clone)]
 struct Found {
     link: Link,
-    _leaves: Arc<DropGuard>,
+    _leaves: Arc<tokio_util::sync::DropGuard>,
     _tending: Arc<AbortOnDropHandle<()>>,
 }
 

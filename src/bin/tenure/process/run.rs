@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::mem::DropGuard;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use tenure::{Error, Loss, Session};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
 
-use super::cut_off::CutOffWarning;
+use super::cut_off::warn_on_drop;
 use super::descendants::Descendants;
 use super::ending::EndCause;
 use super::gate::Gate;
@@ -36,7 +37,7 @@ pub(crate) async fn command(
     signals: &mut Signals,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let warning = CutOffWarning::new(&hold, output);
+    let warning = warn_on_drop(&hold, output);
     let prepared = tokio::select! {
         // What arrives before the command begins is not for the command.
         biased;
@@ -61,7 +62,7 @@ pub(crate) async fn command(
     }
 
     if !ended.was_told_to_end {
-        warning.dismiss();
+        DropGuard::dismiss(warning);
     }
 
     let mut exit = ended.exit;
