@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The last finished day, counted from 1970. Not below `report/`, where it would stand in the job's queue.
 const CURSOR: &str = "report-cursor";

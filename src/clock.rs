@@ -189,7 +189,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     thread_local! {
         /// For this thread, the machine has slept so long: the clock has gone on, and the timers have not.

@@ -11,16 +11,14 @@ use std::time::{Duration, SystemTime};
 use super::date::Date;
 use crate::error::{Error, Result};
 
-const DAY: u64 = 24 * 60 * 60;
-
 /// From so long after its date, a slot without a record is refused. No record is kept for less.
-const MAX_AGE: Duration = Duration::from_secs(7 * DAY);
+const MAX_AGE: Duration = Duration::from_hours(7 * 24);
 
 /// For so long after its date, a record stays. The further day is for clocks that differ.
-pub(super) const RETENTION: Duration = Duration::from_secs(8 * DAY);
+pub(super) const RETENTION: Duration = Duration::from_hours(8 * 24);
 
 /// A slot that is further ahead is refused: its record would stay until then.
-const MAX_LEAD: Duration = Duration::from_secs(366 * DAY);
+const MAX_LEAD: Duration = Duration::from_hours(366 * 24);
 
 /// What can stand between the numbers of a time of day and its offset.
 const SEPARATORS: [&str; 7] = [":", ".", ",", "+", "-", " +", " -"];
@@ -70,7 +68,7 @@ fn split_date(text: &str) -> Option<(Date, &str)> {
     let (month, text) = split_number(text.strip_prefix('-')?, 1..=2, 1..=12)?;
     let (day, text) = split_number(unpadded(text.strip_prefix('-')?), 1..=2, 1..=31)?;
     let first = Date::of_slot(&format!("{year:04}-{month:02}-01T00:00:00Z")).unwrap_or(Date::EARLIEST);
-    Some((first.plus(Duration::from_secs((day - 1) * DAY)), text))
+    Some((first.plus(Duration::from_hours((day - 1) * 24)), text))
 }
 
 fn split_number(text: &str, digits: RangeInclusive<usize>, range: RangeInclusive<u64>) -> Option<(u64, &str)> {
@@ -153,7 +151,7 @@ mod tests {
         fn the_id_of_a_scheduled_slot_needs_no_keep(nanos: u64, unit in prop_oneof![Just(1), Just(1_000_000_000)]) {
             let window = Window { due: UNIX_EPOCH + Duration::from_nanos(nanos - nanos % unit), next: None };
             let date = date_of(&window.slot()).map(Date::unix_time);
-            prop_assert_eq!(date, Some(nanos / 1_000_000_000 / DAY * DAY));
+            prop_assert_eq!(date, Some(nanos / 1_000_000_000 / 86_400 * 86_400));
         }
 
         #[test]

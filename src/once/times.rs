@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::error::{Error, Result};
 
 /// For how long the last of a list of times is made up for.
-const LAST_SLOT_WINDOW: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const LAST_SLOT_WINDOW: Duration = Duration::from_hours(7 * 24);
 
 /// The shortest period: timers are no finer.
 const MIN_PERIOD: Duration = Duration::from_millis(1);
 
 /// The longest period: its nanoseconds have to fit into 64 bits.
-const MAX_PERIOD: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const MAX_PERIOD: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// How many times in a row may be out of order: an hour's seconds, which repeat at the end of summer time.
 const MAX_SKIPPED: usize = 3_600;
@@ -149,7 +149,7 @@ mod tests {
     /// Europe's summer time ends at 01:00 UTC on that day: both slots are 02:00 in Berlin.
     #[test]
     fn a_slot_is_named_after_its_time_in_utc() {
-        let hourly = Times::every(Duration::from_secs(3_600)).unwrap();
+        let hourly = Times::every(Duration::from_hours(1)).unwrap();
         let slot = |now| hourly.window(time(now)).unwrap().slot();
         assert_eq!(slot("2026-10-25T00:59:59.999Z"), "2026-10-25T00:00:00Z");
         assert_eq!(slot("2026-10-25T01:00:00Z"), "2026-10-25T01:00:00Z");

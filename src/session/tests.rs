@@ -35,7 +35,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const LONG: Duration = Duration::from_secs(120);
 
 /// No timer of a lease with this TTL fires during a test.
-const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 /// Panics wherever it is asked.
 struct Panics;

@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::sync::lock;
 
 /// A patience from this length on stands for "no limit", so the warning does not name it.
-const ENDLESS_PATIENCE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const ENDLESS_PATIENCE: Duration = Duration::from_hours(365 * 24);
 
 /// How long a session may take to open before it says why.
 const SLOW_OPENING_THRESHOLD: Duration = Duration::from_secs(1);

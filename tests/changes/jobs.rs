@@ -157,7 +157,7 @@ async fn a_longer_keep_counts_only_when_the_slot_is_recorded_again() -> TestResu
 async fn after_a_longer_period_one_restart_corrects_the_status_and_repeats_nothing() -> TestResult {
     let world = &World::start().await?;
     let often = Job { trigger: Schedule(1), ..REPORT };
-    let in_an_hour = SystemTime::now() + Duration::from_secs(3600);
+    let in_an_hour = SystemTime::now() + Duration::from_hours(1);
     let has_long_period = async || REPORT.status(world).await.and_then(|status| status.next()) > Some(in_an_hour);
     often.run(world).await?;
     let mut new = REPORT.start(world)?;

@@ -19,7 +19,7 @@ use crate::worker::Worker;
 
 pub(crate) async fn stand(worker: Arc<Worker>, mut rng: Rng) {
     let builder = secured::builder(&worker.config.ways).ttl(worker.config.ttl).namespace(NAMESPACE);
-    let opening = builder.patience(Duration::from_secs(3_600)).open();
+    let opening = builder.patience(Duration::from_hours(1)).open();
     let Some(session) = worker.finish.run_until_cancelled(opening).await else { return };
     let Ok(session) = session else { return };
     let election = session.election(NAME);

@@ -525,7 +525,7 @@ async fn a_renewal_just_after_the_command_was_killed_ends_the_lock_too() -> Test
 async fn show_marks_a_key_without_a_lease_and_a_lease_of_days() -> TestResult {
     on_etcd(async |world: &World| {
         world.client().put("name/stray", "", None).await?;
-        let lasting = world.etcd.session(Duration::from_secs(3 * 86_400)).await?;
+        let lasting = world.etcd.session(Duration::from_hours(3 * 24)).await?;
         let waiting = lasting.mutex("name").enqueue().await?;
         let usual = world.session().await?;
         let behind = usual.mutex("name").enqueue().await?;

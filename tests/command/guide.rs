@@ -110,7 +110,7 @@ async fn a_semaphore_keeps_further_callers_out_of_the_queue() -> Result<()> {
     let held = mutex.lock().await?;
     let callers = Arc::new(tokio::sync::Semaphore::new(4));
     let call = || {
-        let (mutex, callers, limit) = (mutex.clone(), callers.clone(), Duration::from_secs(600));
+        let (mutex, callers, limit) = (mutex.clone(), callers.clone(), Duration::from_mins(10));
         tokio::spawn(async move {
             block!(locks, 4);
             Ok(())

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tenure::etcd_client::PutOptions;
 use tokio_util::sync::CancellationToken;
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 async fn job(world: &World) -> Value {
     json_of(world, &["--json", "ls"]).await.expect("it runs")[0]["job"].clone()

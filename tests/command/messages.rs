@@ -143,7 +143,7 @@ async fn a_long_outage_logs_its_beginning_its_cause_and_its_end() -> TestResult 
     let session = etcd.session(Duration::from_secs(10)).await?;
     let lost = session.lease_id();
     etcd.kill();
-    sleep(Duration::from_secs(600)).await;
+    sleep(Duration::from_mins(10)).await;
     etcd.restart();
     until("the end is logged", async || !lines(&log, "has a new lease").is_empty()).await;
     let warnings = lines(&log, "WARN");

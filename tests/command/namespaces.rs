@@ -247,7 +247,7 @@ async fn revoke_keeps_its_limit_with_many_holders_on_a_distant_etcd() -> TestRes
 #[tokio::test]
 async fn once_waits_for_the_outcome_of_a_slot_that_runs_in_another_namespace() -> TestResult {
     let world = &World::start().await?;
-    let job = open(world, "prod/").await?.once("report").keep(Duration::from_secs(7 * 24 * 3_600));
+    let job = open(world, "prod/").await?.once("report").keep(Duration::from_hours(7 * 24));
     for (id, expected) in [("succeeds", 2), ("fails", 0)] {
         let slot = job.claim(id).await?.ok_or("it has run")?;
         until("the status has the try", async || {

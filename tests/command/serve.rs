@@ -168,7 +168,7 @@ async fn every_kind_is_listed_and_a_key_without_a_lease_needs_attention() -> Tes
         world.client().put("jobs/import/by-hand", "", None).await?;
         let stuck = import.enqueue().await?;
         let _taken = [one.numbers("ports", 2).take().await?, two.numbers("ports", 2).take().await?];
-        let day = Duration::from_secs(24 * 60 * 60);
+        let day = Duration::from_hours(24);
         let backup = one.once("nightly/backup").claim_every(day)?.next().await?;
         backup.ok_or("no slot")?.1.done().await?;
         let report = three.once("nightly/report").at_most_once().claim_every(day)?.next().await?;

@@ -607,7 +607,7 @@ fn style(cell: &Cell) -> (bool, bool, bool, bool) {
 #[tokio::test]
 async fn a_number_is_shown_whole_and_a_name_is_visibly_cut() -> TestResult {
     on_etcd(async |world: &World| {
-        let session = lasting(world, "me", Duration::from_secs(900)).await?;
+        let session = lasting(world, "me", Duration::from_mins(15)).await?;
         let _held = session.mutex("1234567890".repeat(5)).lock().await?;
         let mut terminal = Terminal::start(world, "", &[])?;
         terminal.shows("the lease", |terminal| terminal.row("123").iter().any(|word| word.starts_with("14m"))).await?;

@@ -295,7 +295,7 @@ async fn a_run_whose_work_returns_at_once_campaigns_less_and_less_often() -> Res
         terms.push(begun.elapsed());
         async {}
     });
-    assert!(timeout(Duration::from_secs(3_600), run).await.is_err(), "it goes on");
+    assert!(timeout(Duration::from_hours(1), run).await.is_err(), "it goes on");
     let in_first = terms.iter().filter(|at| **at < TTL).count();
     // Each pause is at least the TTL in the end, and at most twice that, for the jitter.
     assert!((180..=360 + in_first).contains(&terms.len()), "{} terms in an hour", terms.len());

@@ -9,7 +9,7 @@ use tenure::testing::FakeEtcd;
 use tenure::{Once, Viewer};
 use tokio::time::{Instant, sleep};
 
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// A job with the default `keep` of 7 days.
 struct Job {

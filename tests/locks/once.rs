@@ -12,7 +12,7 @@ use tenure::testing::FakeEtcd;
 use tenure::{Error, Once};
 use tokio::task::JoinSet;
 
-pub(crate) const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
+pub(crate) const WEEK: Duration = Duration::from_hours(7 * 24);
 
 /// Records go by themselves, days later. The check that nothing is left does not wait for that.
 pub(crate) async fn forget(world: &World, records: usize) -> TestResult {

@@ -262,7 +262,7 @@ impl Caller {
 
     /// One time that is due, and one that no test lives to see.
     fn times(&self) -> [SystemTime; 2] {
-        let day = Duration::from_secs(24 * 3_600);
+        let day = Duration::from_hours(24);
         [SystemTime::UNIX_EPOCH, SystemTime::now() + 365 * day]
     }
 }

@@ -19,7 +19,7 @@ use crate::common::log::Log;
 use crate::common::{LONG, TestResult, equals, soon, until};
 use crate::stage::{ROUND_TRIP, SECOND, TTL, busy};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn distant_etcd() -> FakeEtcd {
     let etcd = FakeEtcd::new();

@@ -149,7 +149,7 @@ pub(crate) struct Options {
 pub(crate) const USUAL: Options = Options {
     limit: Duration::from_secs(30),
     count: 1,
-    period: Duration::from_secs(100 * 365 * 24 * 3_600),
+    period: Duration::from_hours(100 * 365 * 24),
     grace: Duration::ZERO,
     spare: 0,
     cooldown: Duration::ZERO,

@@ -26,7 +26,7 @@ const LEAST_TRIES: usize = 5;
 
 /// From this period on, a slot that has run is remembered by default as long as a dated one. So a run by hand can make
 /// up for a missed slot, and repeats no other. Shorter periods would leave too many leases.
-const LONG_PERIOD: Duration = Duration::from_secs(12 * 60 * 60);
+const LONG_PERIOD: Duration = Duration::from_hours(12);
 
 /// Returns whether the slot of `window` has run, and tells the status, which may have missed that run.
 ///

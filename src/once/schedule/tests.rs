@@ -9,7 +9,7 @@ use super::claim::PAUSES;
 use super::*;
 use crate::testing::Etcd;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 thread_local! {
     static NOW: Cell<SystemTime> = const { Cell::new(UNIX_EPOCH) };

@@ -50,7 +50,7 @@ async fn an_object_store_refuses_a_late_write() -> Result<()> {
 
 #[tokio::test(start_paused = true)]
 async fn a_cron_expression_is_a_schedule() -> Result<()> {
-    let session = FakeEtcd::new().session(Duration::from_secs(3600)).await?;
+    let session = FakeEtcd::new().session(Duration::from_hours(1)).await?;
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
     let report = async |_| {
@@ -68,11 +68,11 @@ async fn a_cron_expression_is_a_schedule() -> Result<()> {
 async fn daily_slots(date: &str) -> Result<Vec<String>> {
     let etcd = FakeEtcd::new();
     etcd.set_date(chrono::DateTime::parse_from_rfc3339(date)?);
-    let session = etcd.session(Duration::from_secs(3600)).await?;
+    let session = etcd.session(Duration::from_hours(1)).await?;
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
     tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_secs(48 * 3600)).await;
+        tokio::time::sleep(Duration::from_hours(48)).await;
         stop.cancel();
     });
     let mut slots = Vec::new();

@@ -28,7 +28,7 @@ use crate::run::Run;
 
 const BUDGET: Duration = Duration::from_secs(860);
 /// The whole row `comeback` has 21 measurements. Each takes up to two minutes if its fleet does not come back.
-const COMEBACK_BUDGET: Duration = Duration::from_secs(2_700);
+const COMEBACK_BUDGET: Duration = Duration::from_mins(45);
 
 #[derive(Parser)]
 #[command(

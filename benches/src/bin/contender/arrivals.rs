@@ -21,7 +21,7 @@ use crate::distribution::Distribution;
 use crate::probe::Probe;
 
 /// The holder keeps its lease, whatever happens to the others.
-const HOLDER_TTL: Duration = Duration::from_secs(600);
+const HOLDER_TTL: Duration = Duration::from_mins(10);
 /// Not shorter, since a probe costs etcd processor time too.
 const POLL: Duration = Duration::from_millis(250);
 /// For how long etcd must have had nothing to do.

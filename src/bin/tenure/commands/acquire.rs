@@ -33,7 +33,7 @@ const LONG_WAIT_THRESHOLD: Duration = Duration::from_secs(5);
 const EXPLANATION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long etcd remembers the last success of a job. A tenth of it, for the first success, is more than a month.
-const LAST_SUCCESS_RETENTION: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+const LAST_SUCCESS_RETENTION: Duration = Duration::from_hours(400 * 24);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
     let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;

@@ -16,7 +16,7 @@ use crate::process::held::Hold;
 use crate::process::signals::{FORWARDED, Signals};
 
 /// How long `--stay` waits for an etcd that is away at the start.
-const STAY_OPEN_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const STAY_OPEN_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 /// How long `--stay` pauses after a campaign has failed: at most, and half of it at least.
 const CAMPAIGN_RETRY_INTERVAL: Duration = Duration::from_secs(1);

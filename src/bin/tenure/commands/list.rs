@@ -17,7 +17,7 @@ use crate::options::Scope;
 use crate::output::{Output, Table, base64_unless_text, with_field};
 
 /// If a lease lives for so long, a crash of its owner blocks everybody behind it for hours.
-const LONG_TTL_THRESHOLD: Duration = Duration::from_secs(3_600);
+const LONG_TTL_THRESHOLD: Duration = Duration::from_hours(1);
 
 pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result<Exit, Failure> {
     let reader = Reader::connect(common).await?;

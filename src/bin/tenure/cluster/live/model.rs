@@ -27,7 +27,7 @@ pub(crate) const RATE_WINDOW: Duration = Duration::from_secs(5);
 const LEASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long an answer is kept. Within this time, each of a hundred thousand leases gets its turn.
-const LEASE_RETENTION: Duration = Duration::from_secs(600);
+const LEASE_RETENTION: Duration = Duration::from_mins(10);
 
 pub(crate) struct Model {
     namespace: String,

@@ -27,7 +27,7 @@ const MAX_COMPARED_HOLDS: usize = 20;
 const MIN_COMPARED_HOLDS: usize = 3;
 
 /// For how long the holds of a name are remembered that nobody holds or waits for, and of how many such names.
-const HOLD_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const HOLD_RETENTION: Duration = Duration::from_hours(7 * 24);
 const FORMER_NAMES: usize = 10_000;
 
 /// A hold that is shorter is never reported as long.
