@@ -323,7 +323,7 @@ impl NumberPool {
 /// Returns the order in which a replica tries the numbers: unlike that of others, and the same after a restart.
 fn order_of(identity: &str) -> Rng {
     // The default identity ends with the id of the process.
-    let replica = identity.strip_suffix(&format!(":{}", std::process::id())).unwrap_or(identity);
+    let replica = identity.trim_suffix(&format!(":{}", std::process::id()));
     let hash = hmac_sha256::Hash::hash(replica.as_bytes());
     Rng::with_seed(u64::from_le_bytes(*hash.first_chunk().expect("a hash has 32 bytes")))
 }

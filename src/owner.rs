@@ -47,7 +47,7 @@ pub(crate) fn number_of(tail: &str, lease: i64) -> Option<u64> {
 
 /// The lease and the number in the last part of a key.
 fn split(tail: &str) -> (&str, Option<&str>) {
-    let tail = tail.strip_prefix("r-").unwrap_or(tail);
+    let tail = tail.trim_prefix("r-");
     tail.split_once('-').map_or((tail, None), |(lease, number)| (lease, Some(number)))
 }
 

@@ -213,7 +213,7 @@ impl Partitions {
                 // Busy work has used up the budget by now.
                 Some(new) = unconstrained(share.next()) => match new {
                     Ok(new) => for (index, ours) in new {
-                        let pause = pauses.get_mut(&index).map(Delays::next).unwrap_or_default();
+                        let pause = pauses.get_mut(&index).map_or_default(Delays::next);
                         running.push(replica.serve(index, ours, pause, &work).map(move |ended| (index, ended)));
                     },
                     Err(error) => break Err(error),

@@ -224,7 +224,7 @@ fn expand(prefix: &str, tree: &str, found: &mut Vec<String>) {
         }
         return;
     };
-    let rest = rest.strip_suffix('}').unwrap_or(rest);
+    let rest = rest.trim_suffix('}');
     let (mut depth, mut from) = (0, 0);
     for (at, c) in rest.char_indices().chain([(rest.len(), ',')]) {
         match c {

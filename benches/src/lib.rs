@@ -3,7 +3,7 @@
 /// The version of what is measured, as its manifest says.
 pub fn version() -> &'static str {
     let manifest = include_str!("../../Cargo.toml");
-    let version = manifest.lines().find_map(|line| line.strip_prefix("version = \"")?.strip_suffix('"'));
+    let version = manifest.lines().find_map(|line| line.strip_circumfix("version = \"", '"'));
     version.expect("a package has a version")
 }
 

@@ -33,7 +33,7 @@ impl Timeline {
 
     pub(crate) fn row(&self, at: Instant, who: &str, event: &str, token: Option<i64>) {
         let time = self.paint(DIM, &format!("{:>7.3}s", (at - self.begun).as_secs_f64()));
-        let token = token.map(|token| token.to_string()).unwrap_or_default();
+        let token = token.map_or_default(|token| token.to_string());
         let event = format!("{event:<44}");
         let event = if event.starts_with("SIG") { self.paint(RED, &event) } else { event };
         println!("{}", format!("{time}  {} {event} {token:>6}", self.paint(hue(who), &format!("{who:<9}"))).trim_end());

@@ -124,7 +124,7 @@ pub(super) fn hint(status: &Status) -> Option<&'static str> {
     let said = said(status);
     // Each system has words of its own for the same kind of error.
     let kind = status.source().map(innermost).and_then(|cause| cause.downcast_ref()).map(io::Error::kind);
-    let kind = kind.map(|kind| kind.to_string()).unwrap_or_default();
+    let kind = kind.map_or_default(|kind| kind.to_string());
     let row = HINTS.iter().find(|(part, _)| [&said, status.message(), &kind].iter().any(|text| text.contains(part)));
     let has_served = iter::successors(status.source(), |&cause| cause.source()).any(|cause| cause.is::<AfterService>());
     row.map(|(_, hint)| *hint).filter(|hint| !has_served || ![CLOSED, NO_TLS].contains(hint))

@@ -97,7 +97,7 @@ fn is_zone_name_or_empty(text: &str) -> bool {
 
 /// `date` pads `%e` and `%k` with a space.
 fn unpadded(text: &str) -> &str {
-    text.strip_prefix(' ').unwrap_or(text)
+    text.trim_prefix(' ')
 }
 
 /// Returns what follows the digits at the start of `text`, if there are any.

@@ -12,7 +12,7 @@ const LAST_SLOT_WINDOW: Duration = Duration::from_hours(7 * 24);
 /// The shortest period: timers are no finer.
 const MIN_PERIOD: Duration = Duration::from_millis(1);
 
-/// The longest period: its nanoseconds have to fit into 64 bits.
+/// The longest period. A slot's record lasts for its period, and etcd grants no lease above 285 years.
 const MAX_PERIOD: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// How many times in a row may be out of order: an hour's seconds, which repeat at the end of summer time.
@@ -110,8 +110,8 @@ impl<'a> Times<'a> {
         match self {
             Self::Every(period) => {
                 let now = between(UNIX_EPOCH, now);
-                let late = u64::try_from(now.as_nanos() % period.as_nanos()).expect("the period was checked");
-                let due = UNIX_EPOCH + (now - Duration::from_nanos(late));
+                let late = Duration::from_nanos_u128(now.as_nanos() % period.as_nanos());
+                let due = UNIX_EPOCH + (now - late);
                 Some(Window { due, next: Some(due + *period) })
             }
             Self::At { window, .. } => *window,

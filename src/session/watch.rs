@@ -313,11 +313,10 @@ impl WatchTable {
     /// Returns the next watch to close: one that nobody has needed for a while, or one of too many.
     fn tidy(&mut self, now: Instant) -> Option<i64> {
         while self.surplus.is_empty() {
-            let (since, _) = self.idle.front()?;
-            if now.duration_since(*since) < IDLE_WATCH_TIMEOUT && self.idle.len() <= MAX_IDLE_WATCHES {
-                return None;
-            }
-            let (since, key) = self.idle.pop_front()?;
+            let are_too_many = self.idle.len() > MAX_IDLE_WATCHES;
+            let (since, key) = self
+                .idle
+                .pop_front_if(|(since, _)| are_too_many || now.duration_since(*since) >= IDLE_WATCH_TIMEOUT)?;
             if let Some(watch) = self.watches.get(&key)
                 && watch.idle_since == Some(since)
             {

@@ -60,9 +60,9 @@ impl Figures {
             }
         }
         answers.sort_unstable();
-        let outages = answers.windows(2).filter(|pair| pair[1] - pair[0] > SECOND);
+        let outages = answers.array_windows().filter(|[before, after]| after - before > SECOND);
         // From a grant or the end of an outage to the next grant or outage.
-        let mut signs: Vec<(Nanos, Nanos)> = outages.map(|pair| (pair[0], pair[1])).collect();
+        let mut signs: Vec<(Nanos, Nanos)> = outages.map(|&[before, after]| (before, after)).collect();
         signs.extend(grants.iter().map(|&at| (at, at)));
         signs.sort_unstable();
         let mut last = signs.first().map_or(0, |(_, to)| *to);
@@ -112,5 +112,5 @@ impl fmt::Display for Figures {
 
 fn longest_gap(mut times: Vec<Nanos>) -> Nanos {
     times.sort_unstable();
-    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
+    times.array_windows().map(|[before, after]| after - before).max().unwrap_or(0)
 }

@@ -290,6 +290,6 @@ pub(crate) fn now() -> Nanos {
 /// The last part of a key's session: `NAME/<lease>-<n>` is of this lease, and so is a reader's `NAME/r-<lease>-<n>`.
 pub(crate) fn lease_of(key: &str) -> Option<i64> {
     let own = key.rsplit('/').next()?;
-    let (lease, _) = own.strip_prefix("r-").unwrap_or(own).split_once('-')?;
+    let (lease, _) = own.trim_prefix("r-").split_once('-')?;
     i64::from_str_radix(lease, 16).ok()
 }

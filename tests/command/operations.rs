@@ -56,7 +56,7 @@ fn the_table_of_symptoms_quotes_what_the_programs_say() {
     let rows: Vec<_> = page.lines().filter(|line| line.starts_with('|')).skip(2).collect();
     assert!(rows.len() > 5, "looked in the wrong place");
     for quoted in rows.iter().flat_map(|row| row.split('`').skip(1).step_by(2)) {
-        let told = quoted.strip_prefix("tenure_cluster_").unwrap_or(quoted);
+        let told = quoted.trim_prefix("tenure_cluster_");
         assert!(sources.contains(told), "no program says {quoted:?}");
     }
 }

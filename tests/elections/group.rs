@@ -32,7 +32,7 @@ async fn members_are_listed_in_the_order_of_joining() -> TestResult {
         let members = group.members().await?;
         let said: Vec<&[u8]> = members.iter().map(MemberInfo::value).collect();
         assert_eq!(said, [&b"a\nwith a second line"[..], &[0, 159, 146, 150], b""]);
-        assert!(members.windows(2).all(|pair| pair[0].joined() < pair[1].joined()));
+        assert!(members.array_windows().all(|[older, newer]| older.joined() < newer.joined()));
         assert_eq!((members[0].identity(), members[0].lease()), ("api-1", first.lease_id()));
         assert_eq!(world.keys("prod/workers/").await.len(), 3);
         assert!(members.iter().all(|member| member.key().starts_with("prod/workers/")));

@@ -100,7 +100,7 @@ async fn a_job_that_fails_goes_round_the_replicas_with_pauses_six_times() -> Tes
     let log = logged(try_join_all((0..3).map(replica))).await?;
     let (replicas, seconds): (Vec<u8>, Vec<_>) = tries.take().into_iter().unzip();
     assert_eq!(seconds, [0, 1, 5, 21, 85, 341]);
-    assert!(replicas.windows(2).all(|pair| pair[0] != pair[1]), "{replicas:?}");
+    assert!(replicas.array_windows().all(|[one, next]| one != next), "{replicas:?}");
     let failure = format!(r#"slot="{}" error="the disk is full""#, humantime::format_rfc3339(due));
     assert!(log.matches(&failure).count() == 6 && log.contains("is given up"), "{log}");
 

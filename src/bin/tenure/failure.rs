@@ -89,8 +89,7 @@ impl Failure {
             return error.into();
         }
         let said = error.to_string();
-        let said = said.strip_prefix("etcd: ").unwrap_or(&said);
-        Self::new(code_of(&error), format_args!("etcd at {}: {said}", masked(endpoints)))
+        Self::new(code_of(&error), format_args!("etcd at {}: {}", masked(endpoints), said.trim_prefix("etcd: ")))
     }
 }
 

@@ -92,7 +92,7 @@ impl File {
             Err(_) if is_content(&file.name) => return Err(Failure::new(USAGE, format_args!("{flag}: {NO_NAME}"))),
             Err(error) => return Err(file.wrong(error)),
         };
-        match bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes) {
+        match bytes.trim_prefix("\u{feff}".as_bytes()) {
             [] => Err(file.wrong("the file is empty")),
             [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] => {
                 Err(file.wrong("the file is in UTF-16: save it as UTF-8"))

@@ -55,7 +55,7 @@ pub(crate) fn path_of(dir: &Path, lease: i64) -> PathBuf {
 }
 
 fn lease_in_name(path: &Path) -> Option<i64> {
-    let lease = path.file_name()?.to_str()?.strip_prefix("tenure-")?.strip_suffix(".lease")?;
+    let lease = path.file_name()?.to_str()?.strip_circumfix("tenure-", ".lease")?;
     i64::from_str_radix(lease, 16).ok().filter(|id| lease == format!("{id:x}"))
 }
 

@@ -60,7 +60,7 @@ impl KnownMembers {
 
     /// Returns what the member at `at` has failed to serve lately.
     pub(crate) fn failed_kinds(&self, at: SocketAddr) -> Vec<RequestKind> {
-        self.failed().get(&at).map(|failure| failure.kinds.iter().copied().collect()).unwrap_or_default()
+        self.failed().get(&at).map_or_default(|failure| failure.kinds.iter().copied().collect())
     }
 
     /// The lowest rank is asked first. Equals are asked in a random order, so that clients spread over the members.

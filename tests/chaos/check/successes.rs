@@ -75,7 +75,7 @@ pub(super) fn tallies(facts: &Facts) -> BTreeMap<String, Tally> {
 fn outages(facts: &Facts) -> Vec<RangeInclusive<Nanos>> {
     let answers = facts.events.iter().filter(|event| event.what == What::Answered).map(|event| event.at);
     let answers: Vec<_> = answers.collect();
-    answers.windows(2).filter(|pair| pair[1] - pair[0] > SECOND).map(|pair| pair[0]..=pair[1]).collect()
+    answers.array_windows().filter(|[from, to]| to - from > SECOND).map(|&[from, to]| from..=to).collect()
 }
 
 struct Attempts {

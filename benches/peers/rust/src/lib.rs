@@ -95,7 +95,7 @@ fn version(package: &str) -> &'static str {
     let found: HashSet<_> = include_str!("../Cargo.lock")
         .split("[[package]]")
         .filter(|entry| entry.lines().any(|line| line == name))
-        .filter_map(|entry| entry.lines().find_map(|line| line.strip_prefix("version = \"")?.strip_suffix('"')))
+        .filter_map(|entry| entry.lines().find_map(|line| line.strip_circumfix("version = \"", '"')))
         .collect();
     let numbers = |version: &str| version.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u64>>();
     found.into_iter().max_by_key(|version| numbers(version)).unwrap_or("unknown")

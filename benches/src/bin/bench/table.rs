@@ -101,5 +101,5 @@ fn uncalled(records: &Records, of: Of<'_>, path: &str) -> Option<f64> {
 
 fn capital(text: &str) -> String {
     let mut letters = text.chars();
-    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+    letters.next().map_or_default(|first| first.to_uppercase().chain(letters).collect())
 }

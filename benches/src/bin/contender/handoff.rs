@@ -179,7 +179,7 @@ impl Measured {
     pub fn of(turns: &[Turn], warmup: usize, cycles: usize) -> Self {
         let last = turns.len().min(warmup + cycles + 1);
         let turns = &turns[warmup.min(last)..last];
-        let pairs = || turns.windows(2).map(|pair| (pair[0], pair[1]));
+        let pairs = || turns.array_windows().map(|&[one, next]| (one, next));
         let seconds = match turns {
             [first, .., last] => (last.granted - first.granted) as f64 / 1e9,
             _ => f64::NAN,

@@ -88,7 +88,7 @@ pub async fn run(Options { settings, waiters, sessions, parallel, join, outage }
     bench.set("drain_gap", gaps(begun, &holds).summary());
     // While more than half of the queue is still there.
     bench.set("drain_gap_first_half", gaps(begun, &holds[..waiters.div_ceil(2)]).summary());
-    bench.set("out_of_order", holds.windows(2).filter(|pair| pair[1].token < pair[0].token).count());
+    bench.set("out_of_order", holds.array_windows().filter(|[one, next]| next.token < one.token).count());
     bench.set("lost_leases", sessions.iter().filter(|session| !leases.contains(&session.lease_id())).count());
     let memory = [("connected", &connected), ("sessions_open", &open), ("enqueued", &queued), ("drained", &emptied)];
     bench.set("memory", memory.into_iter().map(|(when, probe)| (when, probe.memory())).collect::<serde_json::Value>());

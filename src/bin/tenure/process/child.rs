@@ -109,12 +109,12 @@ impl Processes {
 
     /// Returns the names of those that live, where the system shows them.
     pub(crate) fn names(&self) -> BTreeSet<String> {
-        let living = self.all().as_ref().map(Descendants::living).unwrap_or_default();
+        let living = self.all().as_ref().map_or_default(Descendants::living);
         living.iter().filter_map(Descendant::name).collect()
     }
 
     pub(crate) fn spared(&self) -> Vec<Pid> {
-        self.all().as_ref().map(Descendants::spared).unwrap_or_default()
+        self.all().as_ref().map_or_default(Descendants::spared)
     }
 
     fn has_child_ended(&self) -> bool {

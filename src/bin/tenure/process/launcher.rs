@@ -55,7 +55,7 @@ pub(crate) fn command(program: &[OsString], descendants: &Descendants, gate: Opt
         None => "0".to_owned(),
     };
     command.arg(ASKED).arg(getpid().as_raw_nonzero().to_string()).arg(signal_and_gate);
-    command.arg(descendants.mark.map(|mark| mark.to_string()).unwrap_or_default()).args(program);
+    command.arg(descendants.mark.map_or_default(|mark| mark.to_string())).args(program);
     Ok(command)
 }
 
