@@ -8,7 +8,7 @@
 use tokio::time::sleep;
 
 use crate::clock::Moment;
-use crate::session::core::{Core, Phase};
+use crate::session::core::Core;
 
 pub(super) async fn run(core: &Core) {
     loop {
@@ -27,8 +27,5 @@ fn renewed_without_watch(core: &Core) -> Option<Moment> {
     if is_in_trouble || core.watches.has_started() {
         return None;
     }
-    match &*core.phase.borrow() {
-        Phase::Leased(lease) => Some(lease.sent()),
-        _ => None,
-    }
+    core.present_lease().map(|lease| lease.sent())
 }
