@@ -1,4 +1,16 @@
 //! What a session holds, and which queues it uses. Any other key that it wrote there would stand in the queue, and block it.
+//!
+//! Four places record that, and each check reads another mix of them:
+//!
+//! | record | what it knows | `txn` | `register` | the check for a hang |
+//! |---|---|---|---|---|
+//! | the engine's `Queue` | which places hold (`holders`), even if no caller has their guard yet, and which wait | those that hold | all | |
+//! | [`PlaceOwner`] | whether the user's code has the guard of a place | | | yes |
+//! | `NameUses` | that the session campaigns or leads, also between the terms of a `run` | | yes | |
+//! | [`Core::pools`] | the pools of which the session has a number, which has a queue of its own | yes | yes | |
+//!
+//! `txn` asks [`Core::holds_above`], and the check for a hang [`Core::has_hold`]. `register` asks
+//! `QueueHandle::is_in_use`, which adds `NameUses` to [`Core::uses_name`].
 
 use std::sync::Arc;
 
@@ -26,6 +38,9 @@ impl Core {
     }
 
     /// Returns whether the session holds `name` or waits for it, or has a number of the pool with that name.
+    ///
+    /// **This first releases the places** of `name` whose callers have just given up. They are only kept for a new call
+    /// to take over, and must not count as a use.
     pub(crate) fn uses_name(self: &Arc<Self>, name: &Name) -> bool {
         let has_place = self.report(|running| {
             running.release_given_up_of(name);
