@@ -92,11 +92,12 @@ async fn quiet_hides_the_announcement_of_a_daemon() -> TestResult {
 }
 
 #[tokio::test]
-async fn a_signal_is_passed_on_within_that_second() -> TestResult {
+async fn a_signal_is_passed_on_during_the_wait() -> TestResult {
     on_etcd(async |world: &World| {
         let begun = Instant::now();
         let (mut script, _) = fail(world, &[], LEAVES_A_STEP).await?;
         script.running.signal("-HUP").await?;
+        // `elect` waits for one second only.
         let is_in_time = begun.elapsed() < Duration::from_secs(1);
         let signal = script.running.line().await?;
         assert!(signal == "HUP" || !is_in_time, "{signal}");
@@ -106,7 +107,7 @@ async fn a_signal_is_passed_on_within_that_second() -> TestResult {
 }
 
 #[tokio::test]
-async fn a_loss_kills_the_processes_within_that_second() -> TestResult {
+async fn a_loss_kills_the_processes_during_the_wait() -> TestResult {
     on_etcd(async |world: &World| {
         let (mut script, step) = fail(world, &["--kill-after=0"], &ignoring_sigterm()).await?;
         world.client().delete(world.keys("name/").await.pop().ok_or("it holds")?, None).await?;
