@@ -169,7 +169,7 @@ async fn a_name_of_a_cluster_is_asked_nothing() {
     let (session, log) = open_at(&["etcd.example:2379"], addresses(&etcd)).await;
     assert!(!log.contains("etcd has only one member"), "{log}");
     for member in 0..3 {
-        assert_eq!(etcd.metric(member, "grpc_server_started_total", "LeaseTimeToLive").await.unwrap_or(0.0), 0.0);
+        assert_eq!(etcd.metric(member, "grpc_server_started_total", "LeaseTimeToLive").await.unwrap(), 0.0);
     }
     session.unwrap().close().await.unwrap();
 }

@@ -35,7 +35,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use tenure::etcd_client::{Client, GetOptions, Permission, PermissionType};
-use tenure::testing::{Error, Etcd, FakeEtcd};
+use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Guard, Session, SessionBuilder, Ticket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -276,11 +276,7 @@ impl World {
     pub(crate) async fn metric(&self, name: &str, label: &str) -> f64 {
         let mut sum = 0.0;
         for member in 0..self.etcd.endpoints().len() {
-            sum += match self.etcd.metric(member, name, label).await {
-                Ok(figure) => figure,
-                Err(Error::NoMetric { .. }) => 0.0,
-                Err(error) => panic!("{error}"),
-            };
+            sum += self.etcd.metric(member, name, label).await.expect("etcd shows each series from 0 on");
         }
         sum
     }
@@ -300,7 +296,7 @@ impl World {
             let metrics = self.etcd.metrics(member).await.expect("the member answers");
             for line in metrics.lines().filter(|line| line.starts_with("grpc_server_handled_total{")) {
                 let handled =
-                    || line.rsplit(' ').next().and_then(|count| count.parse::<f64>().ok()).unwrap_or(0.0) as u64;
+                    || line.rsplit(' ').next().and_then(|count| count.parse::<f64>().ok()).expect("a count") as u64;
                 match line.split("grpc_method=\"").nth(1).and_then(|rest| rest.split('"').next()) {
                     Some("Txn") => requests.txns += handled(),
                     Some("Range") => requests.reads += handled(),

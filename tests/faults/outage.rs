@@ -237,7 +237,7 @@ async fn a_wait_goes_on_where_the_watches_are_at_a_member_that_is_cut_off() -> T
     let client = Client::connect([&endpoints[alone]], Some(secured::secure(ConnectOptions::new()))).await?;
     let waiting = Session::builder(client.clone()).ttl(Duration::from_secs(10)).open().await?;
     let watches = async |count| {
-        let there = async || etcd.metric(alone, "etcd_debugging_mvcc_watcher_total", "").await.unwrap_or(0.0);
+        let there = async || etcd.metric(alone, "etcd_debugging_mvcc_watcher_total", "").await.unwrap();
         equals("watches", count, there).await;
     };
     watches(1.0).await;
