@@ -4,9 +4,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 
+use crate::browser::{Server, session};
 use crate::common::command::{program, tenure};
 use crate::common::tools::TENURE;
-use crate::common::{self, TestResult, World, on_etcd, soon, until};
+use crate::common::{self, TestResult, World, equals, on_etcd, soon, until};
 use serde_json::{Value, json};
 use tenure::etcd_client::PutOptions;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -45,6 +46,49 @@ async fn a_command_makes_a_member_while_it_runs() -> TestResult {
             assert_eq!(output.status.code(), Some(code), "{output:?}");
         }
         Ok(())
+    })
+    .await
+}
+
+/// A member waits for nobody, so a key beside it blocks nothing, whichever came first.
+#[tokio::test]
+async fn other_keys_of_a_group_are_no_finding_and_no_waiter() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (watching, session) = (Server::start(world).await?, session(world, "one").await?);
+        let leased = PutOptions::new().with_lease(session.lease_id());
+        world.client().put("early/config", "x", None).await?;
+        let _members = [session.group("early").join("").await?, session.group("web").join("").await?];
+        world.client().put("web/config", "x", None).await?;
+        world.client().put("web/state", "x", Some(leased.clone())).await?;
+        let said = async |args: &[&str]| {
+            let output = soon("it ends", tenure(world, args).output()).await?;
+            let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+            TestResult::Ok(said.split_whitespace().collect::<Vec<_>>().join(" "))
+        };
+        let page = async |server: &Server| {
+            let news: Value = serde_json::from_str(&server.get("/news/0").await.unwrap().body).unwrap();
+            let row = |row: &Value| json!([row["kind"], row["waiting"], row["without_lease"]]);
+            (news["names"].as_array().unwrap().iter().map(row).collect(), news["attention"].as_array().unwrap().len())
+        };
+
+        assert_eq!(said(&["ls"]).await?, "NAME KIND HOLDERS WAITING HELD BY early member 1 0 one web member 1 0 one");
+        let shown = said(&["show", "web"]).await?;
+        assert!(shown.contains("never expires") && !shown.contains("blocks"), "{shown}");
+        assert_eq!(json_of(world, &["top", "--count=1"]).await?["names"][1]["waiting"], 0);
+        for server in [&watching, &Server::start(world).await?] {
+            equals("the page", (json!([["group", 0, 1], ["group", 0, 1]]), 0), async || page(server).await).await;
+        }
+
+        // The keys do block a lock of that name, here that of Go's `concurrency`, and an election.
+        world.client().put(format!("web/{:x}", session.lease_id()), "", Some(leased)).await?;
+        assert!(said(&["ls"]).await?.contains("web: the key web/config has no lease"));
+        equals("the page", (json!([["group", 0, 1], ["group", 3, 1]]), 1), async || page(&watching).await).await;
+        let refused = said(&["elect", "early", "value", "--timeout=1s", "--", "true"]).await?;
+        assert!(refused.contains("the key early/config has no lease"), "{refused}");
+        for key in ["early/config", "web/config"] {
+            world.client().delete(key, None).await?;
+        }
+        Ok(session.close().await?)
     })
     .await
 }

@@ -98,6 +98,15 @@ impl Place {
         self.waiter.lease() == 0 && (is_number || is_lease)
     }
 
+    fn is_member(&self) -> bool {
+        self.waiter.kind() == Some(Kind::Member)
+    }
+
+    /// Whether neither its key nor its value is that of a lock, of a candidate or of a member.
+    fn is_other_key(&self) -> bool {
+        !self.stands && self.waiter.kind().is_none()
+    }
+
     pub(crate) fn number(&self) -> Option<u32> {
         self.pool?.number
     }
@@ -214,9 +223,20 @@ impl Queue {
         self
     }
 
-    /// Warns of the first key without a lease.
+    /// Warns of the first key without a lease that is in the way.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.iter().find_map(Place::warning)
+        self.contenders().find_map(Place::warning)
+    }
+
+    /// Returns the keys that hold or wait. A member waits for nobody, so other keys play no part in a group, until
+    /// somebody asks for a lock or an election of that name.
+    pub(crate) fn contenders(&self) -> impl Iterator<Item = &Place> {
+        let is_group = self.is_group();
+        self.iter().filter(move |place| !is_group || place.is_member())
+    }
+
+    fn is_group(&self) -> bool {
+        self.iter().all(|place| place.is_member() || place.is_other_key()) && self.iter().any(Place::is_member)
     }
 
     pub(crate) fn places(&self) -> &[Box<Place>] {
@@ -244,12 +264,12 @@ impl Queue {
     }
 
     pub(crate) fn waiting(&self) -> usize {
-        if self.is_one() { self.places.len() - self.holding } else { 0 }
+        if self.is_one() { self.contenders().count() - self.holding } else { 0 }
     }
 
     /// The kind of its first entry. Only readers and writers can be mixed.
     pub(crate) fn kind(&self) -> &'static str {
-        self.iter().next().map_or("-", Place::kind)
+        self.contenders().next().map_or("-", Place::kind)
     }
 
     /// Returns whether this is a queue, and not a directory of other keys. While nobody waits, only the names of the
@@ -334,7 +354,7 @@ impl Queue {
             self.holding = 0;
             return 0;
         }
-        let mut holders = Waiter::holders(self.places.iter().map(|place| &place.waiter)).into_iter().peekable();
+        let mut holders = Waiter::holders(self.contenders().map(|place| &place.waiter)).into_iter().peekable();
         let mut is_next = |place: &Place| holders.next_if(|holder| ptr::eq(*holder, &place.waiter)).is_some();
         let holds: Vec<bool> = self.places.iter().map(|place| is_next(place) && !place.waits_for_number()).collect();
         self.holding = holds.iter().filter(|holds| **holds).count();

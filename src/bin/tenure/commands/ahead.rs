@@ -23,7 +23,9 @@ pub(crate) async fn ahead(session: &Session, name: &str) -> String {
     let queue = Queue::new(name.to_owned(), ahead.map(Place::new).collect()).declared();
     let owned = queue.iter().filter(|place| place.waiter.lease() != 0);
     let (holders, waiters): (Vec<_>, _) = owned.partition(|place| place.holds);
-    let parts = [named("held by", &holders), named("waiting ahead:", &waiters), group, queue.warning()];
+    // Also in a group, each key is in the way of this session's lock.
+    let warning = queue.iter().find_map(Place::warning);
+    let parts = [named("held by", &holders), named("waiting ahead:", &waiters), group, warning];
     let parts: Vec<_> = parts.into_iter().flatten().collect();
     if parts.is_empty() { String::new() } else { format!(": {}", parts.join("; ")) }
 }

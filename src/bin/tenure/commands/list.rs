@@ -34,7 +34,7 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
         if let Some(finding) = listed.job.as_ref().and_then(JobReport::finding) {
             output.note(format_args!("{}: {finding}", listed.name));
         }
-        if let Some(warning) = listed.without_lease().find_map(Place::warning) {
+        if let Some(warning) = listed.warning() {
             output.note(format_args!("{}: {warning}", listed.name));
         }
     }
@@ -62,7 +62,7 @@ pub(crate) async fn show(common: &Common, name: &str, output: Output) -> Result<
     // What concerns the whole name comes before the table.
     let entries = model.entries(shown);
     let sessions = &model.sessions;
-    if let Some(warning) = entries.iter().find_map(|place| place.warning()) {
+    if let Some(warning) = model.warning(shown) {
         output.note(format_args!("{shown}: {warning}"));
     }
     if let Some(occupancy) = model.pool(shown).and_then(|pool| pool.occupancy()) {

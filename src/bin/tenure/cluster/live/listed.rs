@@ -109,8 +109,12 @@ impl<'a> Listed<'a> {
         self.names.iter().flat_map(|name| name.queue.iter())
     }
 
-    pub(crate) fn without_lease(&self) -> impl Iterator<Item = &'a Place> {
-        self.places().filter(|place| place.waiter.lease() == 0)
+    pub(crate) fn contenders(&self) -> impl Iterator<Item = &'a Place> {
+        self.names.iter().flat_map(|name| name.queue.contenders())
+    }
+
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.names.iter().find_map(|name| name.queue.warning())
     }
 
     pub(crate) fn holders(&self) -> impl Iterator<Item = &'a Place> {

@@ -249,6 +249,14 @@ impl Model {
         }
     }
 
+    /// Warns of a key without a lease among the [entries](Self::entries) of a name.
+    pub(crate) fn warning(&self, name: &str) -> Option<String> {
+        match self.pool(name) {
+            Some(pool) => pool.warning(),
+            None => self.names.get(name)?.queue.warning(),
+        }
+    }
+
     /// Returns the line of the pool `name`, if it is one.
     pub(crate) fn pool(&self, name: &str) -> Option<Listed<'_>> {
         // `:` follows the digits.

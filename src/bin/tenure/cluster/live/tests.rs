@@ -74,7 +74,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn shown(model: &Model) -> Value {
     let line = |listed: &Listed<'_>| {
         let entries: Vec<_> = listed.places().map(|place| object(place, &model.sessions, None)).collect();
-        let findings: Vec<_> = listed.without_lease().map(Place::warning).collect();
+        let findings: Vec<_> = listed.contenders().map(Place::warning).collect();
         json!([listed.name, listed.kind(), listed.held_by(&model.sessions, 9), listed.waiting(), entries, findings])
     };
     let listed = model.listed();

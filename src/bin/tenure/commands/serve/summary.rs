@@ -273,7 +273,7 @@ impl Summary {
         let first = listed.holders().next();
         let mut holders: Vec<_> = listed.identities(&model.sessions).map(str::to_owned).collect();
         let others = holders.split_off(holders.len().min(MAX_NAMED_HOLDERS));
-        let waiters = || listed.places().filter(|place| !place.holds);
+        let waiters = || listed.contenders().filter(|place| !place.holds);
         let identities = waiters().map(|place| model.sessions.label(place).to_owned());
         let values = listed.places().filter_map(|place| place.value.as_ref());
         let values = values.map(|value| value.chars().take(MAX_SEARCHED_CHARACTERS).collect());
@@ -293,7 +293,7 @@ impl Summary {
             held: held.min_by_key(|held| held.since),
             waiting_since: since.map(seconds),
             waiting: listed.waiting(),
-            without_lease: listed.without_lease().count(),
+            without_lease: listed.places().filter(|place| place.waiter.lease() == 0).count(),
             handoffs: listed.total(),
         }
     }
@@ -308,8 +308,8 @@ impl Summary {
         }
 
         // Keys that keep nobody waiting may be other data, and an alert for them would never end.
-        let is_in_use = listed.without_lease().count() < row.holding + row.waiting;
-        if let Some(warning) = listed.without_lease().find_map(Place::warning).filter(|_| is_in_use) {
+        let is_in_use = listed.contenders().any(|place| place.waiter.lease() != 0);
+        if let Some(warning) = listed.warning().filter(|_| is_in_use) {
             find(Concern::BlockedLock, warning);
         }
 
