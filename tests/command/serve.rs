@@ -73,7 +73,7 @@ async fn the_page_says_that_it_is_cut_off_from_a_silent_server() -> TestResult {
         browser.open(&format!("http://{}/", server.address)).await?;
         says("Live").await;
         kill_process(process, Signal::STOP)?;
-        says("Cut off").await;
+        says("Cut off: tenure serve does not answer").await;
         kill_process(process, Signal::CONT)?;
         says("Live").await;
 

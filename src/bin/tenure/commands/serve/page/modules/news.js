@@ -41,7 +41,7 @@ const SILENCE = 5000; // without news until the page is cut off
 const DOWNLOAD = 60_000; // for the body of a reply: all names take long on a slow link
 const PRESS = 2000; // for which a pressed button or finger keeps the rows in their places
 
-const CUT_OFF = "Cut off: `tenure serve` does not answer; trying again …";
+const CUT_OFF = "Cut off: tenure serve does not answer; trying again …";
 
 /** @param {number} time */
 const sleep = (time) => new Promise((resolve) => setTimeout(resolve, time));
