@@ -47,6 +47,16 @@ async fn touch(browser: &Browser, event: &str, points: Value) -> TestResult {
     browser.call("POST", "/goog/cdp/execute", &touch).await.map(drop)
 }
 
+async fn tap(browser: &Browser, place: &Value) -> TestResult {
+    touch(browser, "touchStart", json!([place])).await?;
+    touch(browser, "touchEnd", json!([])).await
+}
+
+/// A script that sets the page's clock forward.
+fn skip(seconds: u32) -> String {
+    format!("const real = Date.now; Date.now = () => real() + {seconds} * 1000")
+}
+
 /// A script that returns a point in the window, on the link to a name.
 fn place_of(list: &str, name: &str) -> String {
     place_of_link(&format!("{list} a[href$=\"={name}\"]"))
@@ -57,6 +67,12 @@ fn place_of_link(selector: &str) -> String {
         "const at = document.querySelector('{selector}')?.getBoundingClientRect();
          return at && {{ x: Math.round(at.x + 4), y: Math.round(at.y + at.height / 2) }}"
     )
+}
+
+/// A script that returns whether the script `aim` finds `place`. A row is no whole number of pixels high, but the
+/// browser scrolls by whole ones.
+fn is_near(aim: &str, place: &Value) -> String {
+    format!("return Math.abs((() => {{ {aim} }})()?.y - {}) <= 2", place["y"])
 }
 
 /// A script that types into the search field.
@@ -70,6 +86,15 @@ fn search_for(words: &str) -> String {
 /// Puts a key as Go's `concurrency` does.
 async fn hold(world: &World, name: &str, lease: i64) -> TestResult {
     world.client().put(format!("{name}/{lease:x}"), "", Some(PutOptions::new().with_lease(lease))).await?;
+    Ok(())
+}
+
+/// Makes a finding for each name: a key without a lease blocks it.
+async fn block(world: &World, names: impl IntoIterator<Item = String>, lease: i64) -> TestResult {
+    for name in names {
+        world.client().put(format!("{name}/by-hand"), "", None).await?;
+        hold(world, &name, lease).await?;
+    }
     Ok(())
 }
 
@@ -350,7 +375,7 @@ async fn rows_keep_their_places_under_the_pointer() -> TestResult {
         move_mouse(&browser, &browser.run(&aim).await).await?;
         let _last = one.mutex("bb").lock().await?;
         browser.sees(&names, json!([["a"], ["b"], ["c"], ["d"], ["bb"]])).await;
-        browser.run("const real = Date.now; Date.now = () => real() + 60_000").await;
+        browser.run(&skip(60)).await;
         browser.sees(&names, json!([["a"], ["b"], ["bb"], ["c"], ["d"]])).await;
         world.client().delete("a/by-hand", None).await?;
         one.close().await?;
@@ -366,10 +391,7 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
         let lease = world.client().lease_grant(600, None).await?.id();
-        for name in (100..203).map(|number| format!("n{number}")) {
-            world.client().put(format!("{name}/by-hand"), "", None).await?;
-            hold(world, &name, lease).await?;
-        }
+        block(world, (100..203).map(|number| format!("n{number}")), lease).await?;
         let server = Server::start(world).await?;
         let aim = place_of("#attention", "n102");
         browser.open(&format!("http://{}/", server.address)).await?;
@@ -382,6 +404,39 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
         assert_eq!(browser.run(&aim).await, place);
         world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
         world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn a_long_lease_takes_one_line_and_the_arrow_tells_the_order() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let short = world.client().lease_grant(300, None).await?.id();
+        let long = world.client().lease_grant(3_050, None).await?.id();
+        for (name, lease) in [("a", short), ("b", long), ("b", short)] {
+            hold(world, name, lease).await?;
+        }
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("of 50m 50s"), json!(true)).await;
+        let lease = "const cell = document.querySelector('#overview tr:last-child td[data-label=Lease]');
+                     const words = new Range();
+                     words.selectNodeContents(cell);
+                     const tops = new Set([...words.getClientRects()].map(part => part.top));
+                     return { lines: tops.size, fits: cell.scrollWidth <= cell.clientWidth }";
+        assert_eq!(browser.run(lease).await, json!({ "lines": 1, "fits": true }));
+
+        let sort = "const head = document.querySelector('[data-sort=waiting]'); head.click();
+                    return [head.ariaSort, document.querySelector('#overview td').textContent]";
+        assert_eq!(browser.run(sort).await, json!(["descending", "b"]));
+        assert_eq!(browser.run(sort).await, json!(["ascending", "a"]));
+        for lease in [short, long] {
+            world.client().lease_revoke(lease).await?;
+        }
         Ok(())
     })
     .await?;
@@ -413,8 +468,7 @@ async fn a_finger_opens_the_name_that_it_has_touched() -> TestResult {
         browser.run(delay).await;
         let _above = one.mutex("a").lock().await?;
         browser.sees("return window.hasNews", json!(true)).await;
-        touch(&browser, "touchStart", json!([place])).await?;
-        touch(&browser, "touchEnd", json!([])).await?;
+        tap(&browser, &place).await?;
         browser.sees("return location.search", json!("?name=c")).await;
         Ok(one.close().await?)
     })
@@ -510,7 +564,6 @@ async fn the_search_field_stays_while_the_last_name_goes_and_comes_back() -> Tes
 async fn the_list_comes_back_at_the_same_place() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
-        // The text of a longer lease wraps at times, which would move the rows before the pointer is there.
         let lease = world.client().lease_grant(300, None).await?.id();
         for number in 100..200 {
             hold(world, &format!("n{number}"), lease).await?;
@@ -536,9 +589,7 @@ async fn the_list_comes_back_at_the_same_place() -> TestResult {
                 move_mouse(&browser, &browser.run(&place_of_link("#opened a")).await).await?;
                 click(&browser).await?;
             }
-            // A row is no whole number of pixels high, but the browser scrolls by whole ones.
-            let is_in_place = format!("return Math.abs((() => {{ {aim} }})()?.y - {}) <= 2", place["y"]);
-            browser.sees(&is_in_place, json!(true)).await;
+            browser.sees(&is_near(&aim, &place), json!(true)).await;
         }
         world.client().lease_revoke(lease).await?;
         Ok(())

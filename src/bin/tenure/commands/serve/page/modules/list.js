@@ -33,11 +33,12 @@ const sortKeys = {
   name: (name) => name.name,
   kind: (name) => name.kind,
   holder: heldBy,
-  held: (name) => (name.held ? name.held.since - now : 0),
+  held: (name) => (name.held ? now - name.held.since : 0),
   lease: (name) => leases.get(name.lease)?.[0] ?? Infinity,
-  waiting: (name) => -name.waiting,
-  handoffs: (name) => -sum(name.line),
+  waiting: (name) => name.waiting,
+  handoffs: (name) => sum(name.line),
 };
+const LARGEST_FIRST = ["held", "waiting", "handoffs"]; // at the first click
 
 /**
  * Draws the rate of the last minute, as in the metrics, and the line.
@@ -192,8 +193,9 @@ export function startList() {
   $("form").addEventListener("submit", (event) => event.preventDefault());
   $("#more").addEventListener("click", () => changeView({ shown: view.shown + PAGE }));
   for (const head of heads) {
-    const sort = head.dataset.sort;
-    head.addEventListener("click", () => changeView({ sort, direction: sort === view.sort ? -view.direction : 1 }));
+    const sort = head.dataset.sort ?? "";
+    const first = LARGEST_FIRST.includes(sort) ? -1 : 1;
+    head.addEventListener("click", () => changeView({ sort, direction: sort === view.sort ? -view.direction : first }));
   }
   setInterval(count, BUCKET * 1000);
 }
