@@ -412,6 +412,32 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
+async fn the_findings_come_back_at_the_same_place() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        block(world, (100..130).map(|number| format!("n{number}")), lease).await?;
+        let server = Server::start(world).await?;
+        let (list, aim) = (format!("http://{}/", server.address), place_of("#attention", "n117"));
+        browser.open(&list).await?;
+        browser.sees(&shows("Needs attention (30)"), json!(true)).await;
+        browser.run("document.querySelector('#attention [href$=n117]').scrollIntoView({ block: 'nearest' })").await;
+        let place = browser.run(&aim).await;
+        browser.open(&format!("{list}?name=n117")).await?;
+        world.client().delete("n100/by-hand", None).await?;
+        browser.sees(&shows("Needs attention (29)"), json!(true)).await;
+        browser.open(&list).await?;
+        browser.sees(&is_near(&aim, &place), json!(true)).await;
+        world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn a_long_lease_takes_one_line_and_the_arrow_tells_the_order() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {

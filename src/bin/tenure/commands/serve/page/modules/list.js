@@ -16,7 +16,8 @@ export const leases = new Map();
 
 const search = /** @type {HTMLInputElement} */ ($("#search"));
 const heads = [...$("#overview").querySelectorAll("th")];
-const view = { search: "", sort: "name", direction: 1, shown: PAGE, scrolled: 0, row: "", rowTop: 0 };
+const TOP = { scrolled: 0, row: "", rowTop: 0 };
+const view = { search: "", sort: "name", direction: 1, shown: PAGE, names: TOP, findings: TOP };
 let now = 0; // the server's time of the last news
 
 /** @param {number[]} counts */
@@ -153,23 +154,38 @@ function changeView(change) {
   }
 }
 
-/** Returns the link of each row, and its distance from the top of the window. */
-function placesOfRows() {
-  const links = [...$("#overview tbody").querySelectorAll("a")];
-  return links.map((link) => ({ row: link.href, rowTop: link.getBoundingClientRect().top }));
+/** @typedef {{ list: Element, box: Element }} Scrolling A list, and the element that scrolls it. */
+const scrollingNames = { list: $("#overview tbody"), box: document.documentElement };
+const scrollingFindings = { list: $("#attention ul"), box: $("#attention ul") };
+
+/**
+ * Returns the link of each row, and its distance from the top of what the box shows.
+ * @param {Scrolling} scrolling
+ */
+function placesOfRows({ list, box }) {
+  const top = box === document.documentElement ? 0 : box.getBoundingClientRect().top;
+  const links = [...list.querySelectorAll("a")];
+  return links.map((link) => ({ row: link.href, rowTop: link.getBoundingClientRect().top - top }));
 }
 
-/** Rows come and go while the user is away, so the place is that of the first row in the window. */
-function savePlace() {
-  const first = placesOfRows().find(({ rowTop }) => rowTop >= 0);
-  changeView({ scrolled: -document.body.getBoundingClientRect().top, row: "", ...first });
+/**
+ * Rows come and go while the user is away, so the place is that of the first row in view.
+ * @param {Scrolling} scrolling
+ */
+function placeIn(scrolling) {
+  const first = placesOfRows(scrolling).find(({ rowTop }) => rowTop >= 0);
+  return { ...TOP, scrolled: scrolling.box.scrollTop, ...first };
 }
 
-/** The browser cannot do that, because the list is still empty when the page has loaded. */
-function restorePlace() {
-  scrollTo(0, view.scrolled);
-  const first = placesOfRows().find(({ row }) => row === view.row);
-  if (first && view.scrolled > 0) scrollBy(0, first.rowTop - view.rowTop);
+/**
+ * The browser cannot do that, because the list is still empty when the page has loaded.
+ * @param {Scrolling} scrolling
+ * @param {typeof TOP} place
+ */
+function restorePlace(scrolling, place) {
+  scrolling.box.scrollTo(0, place.scrolled);
+  const first = placesOfRows(scrolling).find(({ row }) => row === place.row);
+  if (first && place.scrolled > 0) scrolling.box.scrollBy(0, first.rowTop - place.rowTop);
 }
 
 /** @param {import("./news.js").News} news */
@@ -178,8 +194,11 @@ export function takeList(news) {
   learn(news);
   drawList();
   if (!isFirst) return;
-  restorePlace();
-  addEventListener("pagehide", savePlace);
+  restorePlace(scrollingNames, view.names);
+  restorePlace(scrollingFindings, view.findings);
+  addEventListener("pagehide", () =>
+    changeView({ names: placeIn(scrollingNames), findings: placeIn(scrollingFindings) }),
+  );
 }
 
 export function startList() {
