@@ -57,6 +57,15 @@ fn skip(seconds: u32) -> String {
     format!("const real = Date.now; Date.now = () => real() + {seconds} * 1000")
 }
 
+/// Waits until the page has drawn a change that is newer than this call.
+async fn next_news(world: &World, browser: &Browser) -> TestResult {
+    let revision = world.client().put("mark", "", None).await?.header().ok_or("it has a header")?.revision();
+    world.client().delete("mark", None).await?;
+    let has_it = format!("return document.querySelector('#revision').textContent.split(' ')[1] >= {revision}");
+    browser.sees(&has_it, json!(true)).await;
+    Ok(())
+}
+
 /// A script that returns a point in the window, on the link to a name.
 fn place_of(list: &str, name: &str) -> String {
     place_of_link(&format!("{list} a[href$=\"={name}\"]"))
@@ -403,6 +412,53 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
         assert_eq!(browser.run(&shows("n100: this finding is gone")).await, true);
         assert_eq!(browser.run(&aim).await, place);
         world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn the_top_stays_within_reach_and_nothing_jumps_when_the_pointer_leaves() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        hold(world, "a", lease).await?;
+        let server = Server::start(world).await?;
+        let (aim, aside) = (place_of("#overview", "a"), json!({ "x": 1, "y": 1 }));
+        let top = "return Math.round(document.querySelector('header').getBoundingClientRect().top)";
+        let stays_at = async |place: &Value| {
+            assert_eq!(browser.run(&aim).await, *place);
+            move_mouse(&browser, &aside).await?;
+            next_news(world, &browser).await?;
+            assert_eq!(browser.run(&aim).await, *place);
+            TestResult::Ok(())
+        };
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&cells_of("#overview", 1), json!([["a"]])).await;
+
+        // Findings come, and push the top out of the window.
+        let place = browser.run(&aim).await;
+        move_mouse(&browser, &place).await?;
+        block(world, (0..7).map(|number| format!("n{number}")), lease).await?;
+        browser.sees(&shows("Needs attention (7)"), json!(true)).await;
+        assert_eq!(browser.run(&format!("{top} + scrollY >= 0")).await, true);
+        stays_at(&place).await?;
+
+        // If the user has left, the page shows them after all.
+        browser.run(&skip(60)).await;
+        browser.sees(top, json!(0)).await;
+
+        // They go while the page cannot scroll up.
+        let place = browser.run(&aim).await;
+        move_mouse(&browser, &place).await?;
+        world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
+        browser.sees(&shows("Needs attention"), json!(false)).await;
+        stays_at(&place).await?;
+        browser.run(&skip(60)).await;
+        browser.sees(top, json!(0)).await;
         world.client().lease_revoke(lease).await?;
         Ok(())
     })
