@@ -466,6 +466,63 @@ async fn the_top_stays_within_reach_and_nothing_jumps_when_the_pointer_leaves() 
     browser.close().await
 }
 
+/// The page does not know where a finger aims before it is down.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn on_a_touch_screen_a_tap_opens_no_other_name_than_the_user_saw() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let phone = json!({ "width": 400, "height": 900, "deviceScaleFactor": 2, "mobile": true });
+        for (command, params) in
+            [("setDeviceMetricsOverride", phone), ("setTouchEmulationEnabled", json!({ "enabled": true }))]
+        {
+            let call = json!({ "cmd": format!("Emulation.{command}"), "params": params });
+            browser.call("POST", "/goog/cdp/execute", &call).await?;
+        }
+        let lease = world.client().lease_grant(600, None).await?.id();
+        hold(world, "b", lease).await?;
+        hold(world, "c", lease).await?;
+        let server = Server::start(world).await?;
+        let (names, aim) = (cells_of("#overview", 1), place_of("#overview", "c"));
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("of 10m 0s"), json!(true)).await;
+        // The page's clock stands still, so that a slow test taps as soon as a fast one.
+        let watch = "const now = Date.now(); Date.now = () => now;
+                     addEventListener('click', event => {
+                         window.opens = !event.defaultPrevented && event.target.closest('a')?.textContent;
+                         event.preventDefault();
+                     })";
+        browser.run(watch).await;
+
+        // A new name shows at once, and a name that is gone keeps all its room.
+        let place = browser.run(&aim).await;
+        hold(world, "a", lease).await?;
+        world.client().delete(format!("b/{lease:x}"), None).await?;
+        next_news(world, &browser).await?;
+        assert_eq!(browser.run(&names).await, json!([["b"], ["c"], ["a"]]));
+        assert_eq!(browser.run(&aim).await, place);
+        browser.run(&skip(2)).await;
+        tap(&browser, &place).await?;
+        browser.sees("return window.opens", json!("c")).await;
+
+        // The list gets its order back. For a moment, a row that has moved opens nothing.
+        hold(world, "aa", lease).await?;
+        next_news(world, &browser).await?;
+        browser.run(&skip(30)).await;
+        browser.sees(&names, json!([["a"], ["aa"], ["c"]])).await;
+        let place = browser.run(&place_of("#overview", "aa")).await;
+        tap(&browser, &place).await?;
+        browser.sees("return window.opens", json!(false)).await;
+        browser.run(&skip(2)).await;
+        tap(&browser, &browser.run(&aim).await).await?;
+        browser.sees("return window.opens", json!("c")).await;
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
 async fn the_findings_come_back_at_the_same_place() -> TestResult {

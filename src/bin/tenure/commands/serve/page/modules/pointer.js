@@ -1,19 +1,27 @@
 // Keeps what the user aims at in its place. This holds for the lists of the class `steady`.
+// A mouse shows where it aims. A finger does not, so on a touch screen all rows keep their places for some time.
 
 // All in milliseconds.
 const REST = 60_000; // after which a pointer aims at nothing. Otherwise a forgotten one would stop a list for ever
+const RENEWAL = 30_000; // for which the rows keep their places on a touch screen
+const REACTION = 1000; // between the sight of a row and the end of the tap on it
 
 /** @type {Element | null} The row under the pointer. */
 let pointed = null;
 let movedAt = Date.now();
+let isTouch = matchMedia("(any-pointer: coarse)").matches;
+let renewedAt = 0;
 /** @type {Element[]} The lists that keep their rows, while `steadily` draws. */
 let keeping = [];
 /** @type {WeakMap<Element, string[]>} */
-const keysOfList = new WeakMap();
+let keysOfList = new WeakMap();
+/** @type {WeakMap<Element, number>} When a row has last changed its place on a touch screen. */
+const shiftedAt = new WeakMap();
 let scrolledTo = 0; // where the page has scrolled by itself, if it came from the top
 
-document.addEventListener("pointerover", ({ target }) => {
+document.addEventListener("pointerover", ({ target, pointerType }) => {
   pointed = /** @type {Element} */ (target).closest(".steady > *, .steady");
+  isTouch = pointerType === "touch";
 });
 document.addEventListener("pointerout", () => {
   pointed = null;
@@ -23,6 +31,13 @@ for (const type of ["pointermove", "wheel"]) {
     movedAt = Date.now();
   });
 }
+// If a row has only just come to this place, the finger has aimed at another one.
+document.addEventListener("click", (event) => {
+  const row = /** @type {Element} */ (event.target).closest(".steady > *");
+  if (isTouch && row && Date.now() - (shiftedAt.get(row) ?? 0) < REACTION) event.preventDefault();
+});
+
+const rows = () => /** @type {HTMLElement[]} */ ([...document.querySelectorAll(".steady > *")]);
 
 /** @param {Element} element */
 const topOf = (element) => element.getBoundingClientRect().top;
@@ -33,7 +48,8 @@ const topOf = (element) => element.getBoundingClientRect().top;
  */
 export function steadily(draw) {
   try {
-    drawForMouse(draw);
+    if (isTouch) drawForFinger(draw);
+    else drawForMouse(draw);
   } finally {
     keeping = [];
   }
@@ -83,6 +99,29 @@ function takeRoomBack() {
   scrolledTo = 0;
   document.documentElement.style.minHeight = "";
   document.body.style.marginTop = "";
+}
+
+/**
+ * Until the next renewal, the lists keep their order and no row shrinks. Notes the rows that move all the same.
+ * @param {() => void} draw
+ */
+function drawForFinger(draw) {
+  const now = Date.now();
+  const isRenewal = now - renewedAt >= RENEWAL;
+  if (isRenewal) {
+    renewedAt = now;
+    keysOfList = new WeakMap();
+  }
+  keeping = [...document.querySelectorAll(".steady")];
+  const before = new Map(rows().map((row) => [row, row.getBoundingClientRect()]));
+  for (const [row, { height }] of before) row.style.setProperty("--kept-height", `${height}px`);
+  draw();
+  // The browser scrolls by whole pixels.
+  const stays = (/** @type {HTMLElement} */ row) => Math.abs(topOf(row) - (before.get(row)?.top ?? Infinity)) <= 2;
+  const hasMoved = ![...before.keys()].every(stays);
+  // After that measurement, because a change of heights in the same layout switches off scroll anchoring.
+  if (isRenewal) for (const row of rows()) row.style.removeProperty("--kept-height");
+  if (hasMoved || isRenewal) for (const row of rows()) if (!stays(row)) shiftedAt.set(row, now);
 }
 
 /**
