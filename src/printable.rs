@@ -42,13 +42,15 @@ pub(crate) fn masked(endpoints: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn plain_text_stays_as_it_is() {
         for text in ["", "jobs/reindex", "10.0.0.7:8080", r#"{"a": 'b'}"#, r"C:\new", "größer, 東京, привет, 🦀"]
         {
-            assert!(matches!(printable(text), Cow::Borrowed(same) if same == text), "{text}");
+            assert_matches!(printable(text), Cow::Borrowed(same) if same == text);
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod common;
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
 use std::thread::sleep;
@@ -168,7 +169,7 @@ fn an_isolated_session_ends_with_its_runtime() -> TestResult {
             soon("it is closed", session.close()).await?;
             let mut client = etcd.client().await?;
             assert!(client.leases().await?.leases().is_empty(), "the lease was not revoked");
-            assert!(matches!(session.mutex("name").lock().await, Err(Error::Closed)));
+            assert_matches!(session.mutex("name").lock().await, Err(Error::Closed));
             TestResult::Ok(())
         })?;
     }
@@ -284,13 +285,13 @@ async fn bad_endpoints_are_an_error_when_the_session_is_opened() -> TestResult {
         }
         let closed = common::port::Port::reserve()?;
         let error = open(&[closed.address.to_string()]).await;
-        assert!(matches!(error, Error::Etcd { code: 14, .. }), "{error:?}");
+        assert_matches!(error, Error::Etcd { code: 14, .. });
 
         let error = soon("an answer", Session::builder(world.client()).isolated_thread().open()).await.unwrap_err();
-        assert!(matches!(error, Error::InvalidOption { option: "isolated_thread", .. }), "{error:?}");
+        assert_matches!(error, Error::InvalidOption { option: "isolated_thread", .. });
 
         let error = open(&other.endpoints()).await;
-        assert!(matches!(&error, Error::InvalidOption { reason, .. } if reason.contains("another cluster")), "{error}");
+        assert_matches!(&error, Error::InvalidOption { reason, .. } if reason.contains("another cluster"));
         let mut client = other.client().await?;
         equals("leases", 0, async || client.leases().await.expect("an answer").leases().len()).await;
         Ok(())

@@ -7,6 +7,8 @@ mod polls;
 mod rewrites;
 mod tries;
 
+use std::assert_matches;
+
 use super::messages::HandOff::{AfterDeletion, AtOnce};
 use super::messages::WaitMode::{Try, TryAfterList, Wait};
 use super::messages::{Failure, Limits, Notice, Op};
@@ -110,7 +112,7 @@ fn a_chunk_that_is_refused_is_split() {
         play(&mut world, &[Release(t, AfterDeletion)]);
     }
     play(&mut world, &[Advance(0), Advance(0), Fail(1, Failure::Never)]);
-    assert!(matches!(&world.packets[1].request.op, Op::Leave { keys, .. } if keys.len() == 4));
+    assert_matches!(&world.packets[1].request.op, Op::Leave { keys, .. } if keys.len() == 4);
 }
 
 #[test]

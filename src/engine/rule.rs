@@ -162,6 +162,7 @@ impl Rule {
 }
 
 /// Why two users cannot share a name.
+#[derive(Debug)]
 pub(crate) enum Mismatch {
     Kind { stored: Kind, asked: Kind },
     Capacity { stored: u32, asked: u32 },
@@ -181,6 +182,8 @@ impl Mismatch {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -199,12 +202,12 @@ mod tests {
         let semaphore = Rule::semaphore(4, 1);
         let locks = [Rule::MUTEX, Rule::READ, Rule::WRITE];
         for rule in locks {
-            assert!(matches!(mismatch(rule, semaphore), Some(Mismatch::Kind { .. })));
-            assert!(matches!(mismatch(semaphore, rule), Some(Mismatch::Kind { .. })));
+            assert_matches!(mismatch(rule, semaphore), Some(Mismatch::Kind { .. }));
+            assert_matches!(mismatch(semaphore, rule), Some(Mismatch::Kind { .. }));
             assert!(locks.iter().all(|other| mismatch(rule, *other).is_none()));
         }
         assert!(mismatch(semaphore, Rule::semaphore(4, 2)).is_none());
         let other = mismatch(semaphore, Rule::semaphore(5, 1));
-        assert!(matches!(other, Some(Mismatch::Capacity { stored: 5, asked: 4 })));
+        assert_matches!(other, Some(Mismatch::Capacity { stored: 5, asked: 4 }));
     }
 }

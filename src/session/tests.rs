@@ -1,6 +1,7 @@
 //! What needs the inside of a session. If one of its tasks panics, the session ends, and nobody believes
 //! in its locks any more.
 
+use std::assert_matches;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,9 +77,9 @@ async fn ends_session(session: Session, loss: Loss, panic: impl AsyncFnOnce(&Ses
     assert_eq!(timeout(LIMIT, guard.lost()).await, Ok(loss));
     assert!(!guard.is_valid() && !held.is_valid());
     let waited = timeout(LIMIT, waiting).await.expect("it ends").expect("it does not panic");
-    assert!(matches!(waited, Err(Error::Closed)), "{waited:?}");
+    assert_matches!(waited, Err(Error::Closed));
     let asked = timeout(LIMIT, session.mutex("third").lock()).await.expect("an answer");
-    assert!(matches!(asked, Err(Error::Closed)), "{asked:?}");
+    assert_matches!(asked, Err(Error::Closed));
     // The thread of an isolated session may not have come so far yet.
     let health = session.health();
     let closed = health.wait_for(|health| *health == Health::Lost(Loss::Closed));

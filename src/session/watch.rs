@@ -95,6 +95,7 @@ enum QueuedWatch {
 }
 
 /// A request to etcd.
+#[derive(Debug)]
 pub(crate) enum Sending {
     Create { key: Key, id: i64, scope: Scope, start: Option<Revision> },
     Cancel(i64),

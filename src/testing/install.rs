@@ -32,6 +32,8 @@ fn is_executable(path: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// The first thing that happens to a newcomer: the message has to say what to do.
@@ -45,7 +47,7 @@ mod tests {
                 assert!(message.contains(word), "{word} is missing from: {message}");
             }
         }
-        assert!(matches!(find(None, None), Err(Error::NotInstalled { .. })));
+        assert_matches!(find(None, None), Err(Error::NotInstalled { .. }));
     }
 
     /// A mistyped variable must not silently run another etcd.

@@ -3,6 +3,7 @@
 //! A signal is sent only to a child that has not been reaped, under the same lock as the reaping. So it cannot reach
 //! another process with the same id.
 
+use std::assert_matches;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -90,7 +91,7 @@ impl MemberProcess {
     /// Starts the process, which must have ended before.
     pub(super) fn spawn(&self) -> Result<()> {
         let mut process = self.process();
-        assert!(matches!(*process, Process::Ended), "etcd member {} runs already", self.index);
+        assert_matches!(*process, Process::Ended, "etcd member {} runs already", self.index);
         let spawned = child::spawn(&self.binary, &self.args, &self.log);
         *process = Process::Running(spawned.map_err(io_error(|| format!("run {}", self.binary.display())))?);
         Ok(())

@@ -1,5 +1,6 @@
 //! The guide's blocks of Rust do what their pages say. `tests/blocks` tests those that need further crates.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -93,7 +94,7 @@ async fn no_work_follows_a_try_a_deadline_or_a_cancellation_while_the_lock_is_ta
         block!(locks, 5);
         guard.unlock().await
     };
-    assert!(matches!(waited.await, Err(Error::NotFree { .. })));
+    assert_matches!(waited.await, Err(Error::NotFree { .. }));
 
     let cancel = CancellationToken::new();
     let stop = cancel.clone();
@@ -156,11 +157,11 @@ async fn readers_and_permits_share() -> Result<()> {
     block!(locks, 9);
     reader.unlock().await?;
     let _writer = writer.granted().await?;
-    assert!(matches!(config.try_read().await, Err(Error::NotFree { .. })));
+    assert_matches!(config.try_read().await, Err(Error::NotFree { .. }));
 
     block!(locks, 10);
     let other = session.semaphore("gpu", 6).acquire().await;
-    assert!(matches!(other, Err(Error::CapacityMismatch { stored: 4, asked: 6, .. })), "{other:?}");
+    assert_matches!(other, Err(Error::CapacityMismatch { stored: 4, asked: 6, .. }));
     drop([one, three]);
     Ok(())
 }
@@ -409,7 +410,7 @@ async fn etcd_refuses_a_late_write() -> Result<()> {
             block!(fencing, 1);
             Ok(())
         };
-        assert!(matches!((written.await, holds), (Ok(()), true) | (Err(Error::Lost(_)), false)));
+        assert_matches!((written.await, holds), (Ok(()), true) | (Err(Error::Lost(_)), false));
         block!(fencing, 2);
         assert_eq!(is_written, holds);
         assert_eq!(client.txn(Txn::new().when([guard.compare()])).await?.succeeded(), holds);

@@ -1,5 +1,6 @@
 //! The permissions that the guide names suffice for every operation, and none of them can be left out.
 
+use std::assert_matches;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -93,7 +94,7 @@ async fn the_permissions_of_the_guide_suffice() -> TestResult {
         term.proclaim("here").await?;
         let mut seen = second.observe().await?;
         let leader = soon("an observation", seen.next()).await.expect("it goes on")?;
-        assert!(matches!(leader, Observation::Leader(leader) if leader.value() == b"here"));
+        assert_matches!(leader, Observation::Leader(leader) if leader.value() == b"here");
         let mut successor = second.enqueue("second").await?;
         assert_eq!(first.candidates().await?.len(), 2);
         let (moved, successor) =
@@ -254,7 +255,7 @@ async fn a_session_survives_that_its_role_is_revoked_and_restored() -> TestResul
         let lease = session.lease_id();
         root.user_revoke_role("user", "role").await?;
         let error = soon("an answer", session.mutex("name").try_lock_for(LONG)).await.unwrap_err();
-        assert!(matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. }), "{error:?}");
+        assert_matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. });
         let refusals = async || world.metric("grpc_server_handled_total", "grpc_code=\"PermissionDenied\"").await;
         let before = refusals().await;
         let unlocking = tokio::spawn(guard.unlock());

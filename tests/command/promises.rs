@@ -1,5 +1,6 @@
 //! What the crate promises for work under a hold, the command promises for the program that it runs.
 
+use std::assert_matches;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::fd::OwnedFd;
@@ -364,7 +365,7 @@ async fn a_limit_is_kept_if_etcd_goes_away_during_the_wait() -> TestResult {
         equals("they wait", 3, async || world.keys("name/").await.len()).await;
         world.etcd.pause(0)?;
         for child in &mut all {
-            assert!(matches!(soon("it ends", child.wait()).await?.code(), Some(69 | 124)));
+            assert_matches!(soon("it ends", child.wait()).await?.code(), Some(69 | 124));
         }
         // It does not wait out its TTL of 10 s.
         tokio::time::timeout(Duration::from_secs(4), asking.ends_with(124)).await??;

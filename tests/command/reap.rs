@@ -2,6 +2,7 @@
 //!
 //! The leases last longer than any test waits. So if one ends, somebody has revoked it.
 
+use std::assert_matches;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -651,7 +652,7 @@ async fn a_directory_that_cannot_be_used_is_named() -> TestResult {
         fs::write(dir.path().join("file"), "")?;
         for path in [dir.path().join("missing"), dir.path().join("file")] {
             let error = world.builder().lease_dir(&path).open().await.expect_err("it is no use");
-            assert!(matches!(error, Error::InvalidOption { option: "lease_dir", .. }), "{error}");
+            assert_matches!(error, Error::InvalidOption { option: "lease_dir", .. });
             assert!(error.to_string().contains(text(&path)), "{error}");
             for args in [&["reap", text(&path), "--follow"][..], &["lock", "name", "--lease-dir", text(&path)]] {
                 let (code, said) = code(world, args).await?;

@@ -1,5 +1,6 @@
 //! An operator who rewinds etcd's history: puts an older snapshot back, or deletes the data.
 
+use std::assert_matches;
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -91,7 +92,7 @@ pub(crate) async fn wipe(etcd: &Etcd) -> TestResult {
 /// more than half a second to show why. `tests/timing/rewind.rs` demands the exact reason.
 #[track_caller]
 pub(crate) fn assert_wiped(loss: Loss) {
-    assert!(matches!(loss, Loss::Rewound | Loss::Revoked), "{loss:?}");
+    assert_matches!(loss, Loss::Rewound | Loss::Revoked);
 }
 
 fn delete_data(etcd: &Etcd) -> TestResult {

@@ -1,5 +1,6 @@
 //! One leader at a time, in the order of the candidates; terms that end as promised; observers that see every leader.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -196,7 +197,7 @@ async fn a_proclamation_changes_the_value_and_nothing_else() -> TestResult {
         term.verify().await?;
         world.client().delete(term.key(), None).await?;
         let refused = soon("an answer", term.proclaim("three")).await;
-        assert!(matches!(refused, Err(Error::Lost(Loss::Deleted))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Lost(Loss::Deleted)));
         assert!(election.leader().await?.is_none(), "a proclamation does not bring the key back");
         Ok(())
     })
@@ -362,7 +363,7 @@ async fn closing_the_session_ends_the_observer_with_an_error() -> TestResult {
         let mut seen = session.election("e").observe().await?;
         assert_eq!(next(&mut seen).await, Observation::Vacant);
         session.close().await?;
-        assert!(matches!(soon("the last word", seen.next()).await, Some(Err(Error::Closed))));
+        assert_matches!(soon("the last word", seen.next()).await, Some(Err(Error::Closed)));
         assert!(soon("the end", seen.next()).await.is_none());
         Ok(())
     })
@@ -551,7 +552,7 @@ async fn closing_the_session_ends_a_run_with_an_error_after_its_work() -> TestRe
         let term = soon("a term", elected.recv()).await.expect("it runs");
         session.close().await?;
         assert!(term.work_is_dropped());
-        assert!(matches!(soon("the end of the run", running).await?, Err(Error::Closed)));
+        assert_matches!(soon("the end of the run", running).await?, Err(Error::Closed));
         assert_eq!(term.leadership.lost().await, Loss::Closed);
         Ok(())
     })
@@ -621,7 +622,7 @@ async fn a_proclamation_that_finds_no_key_ends_the_term() -> TestResult {
             world.client().delete(term.key(), None).await?;
             let proclaimed = term.proclaim("two").await;
             assert!(!term.is_valid());
-            assert!(matches!(proclaimed, Err(Error::Lost(Loss::Deleted))), "{proclaimed:?}");
+            assert_matches!(proclaimed, Err(Error::Lost(Loss::Deleted)));
             assert_eq!(soon("`lost` fires", term.lost()).await, Loss::Deleted);
             soon("the term ends", term.ending().cancelled_owned()).await;
         }
@@ -655,7 +656,7 @@ async fn an_observer_ignores_a_deeper_election_that_begins_later() -> TestResult
     let _deeper = session.election("a/b").campaign("deeper").await?;
     let term = session.election("a").campaign("own").await?;
     let next = soon("a leader", seen.next()).await.transpose()?;
-    assert!(matches!(&next, Some(Observation::Leader(leader)) if leader.token() == term.token()), "{next:?}");
+    assert_matches!(&next, Some(Observation::Leader(leader)) if leader.token() == term.token());
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! A term that has ended changes nothing and counts for nothing, also before a watch has reported its end.
 
+use std::assert_matches;
 use std::future::pending;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ async fn a_proclamation_does_not_overwrite_a_newer_key_of_the_same_name() -> Tes
     assert!(term.is_valid(), "the key of so young a term has no watch");
 
     let proclaimed = term.proclaim("new").await;
-    assert!(matches!(proclaimed, Err(Error::Lost(_))), "{proclaimed:?}");
+    assert_matches!(proclaimed, Err(Error::Lost(_)));
     // The name is the session's own, so the session may have deleted the key by now.
     assert!(operator.get(term.key(), None).await?.kvs().iter().all(|kv| kv.value() == b"foreign"));
     Ok(())

@@ -1,5 +1,6 @@
 //! A term from `campaign` ends if it has told somebody that it would.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::log::Log;
@@ -41,7 +42,7 @@ async fn a_term_whose_ending_has_fired_ends_at_the_deadline_that_stood_then() ->
         let next = soon("the next one leads", next.granted()).await?;
         assert!(stood.has_passed() && !term.is_valid() && term.deadline() <= stood);
         assert_eq!(term.lost().await, Loss::Expired);
-        assert!(matches!(term.resign().await, Err(Error::Lost(Loss::Expired))));
+        assert_matches!(term.resign().await, Err(Error::Lost(Loss::Expired)));
         lock.unlock().await?;
         Ok(next.resign().await?)
     })

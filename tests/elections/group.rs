@@ -1,5 +1,6 @@
 //! Groups: who is here, and who sees it.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
@@ -61,7 +62,7 @@ async fn no_lock_is_taken_under_the_name_of_a_group() -> TestResult {
         let session = world.session().await?;
         let member = session.group("workers").join("a").await?;
         let refused = soon("an answer", session.mutex("workers").lock()).await;
-        assert!(matches!(refused, Err(Error::KindMismatch { stored: "group", asked: "mutex", .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::KindMismatch { stored: "group", asked: "mutex", .. }));
         member.leave().await?;
         soon("it is free", session.mutex("workers").lock()).await?.unlock().await?;
         Ok(())
@@ -94,7 +95,7 @@ async fn a_member_comes_back_after_a_lost_lease_and_a_deleted_key() -> TestResul
         // A process that ends without leaving is gone with its lease.
         session.close().await?;
         assert!(group.members().await?.is_empty());
-        assert!(matches!(member.update("d").await, Err(Error::Closed)));
+        assert_matches!(member.update("d").await, Err(Error::Closed));
         Ok(())
     })
     .await
@@ -142,7 +143,7 @@ async fn an_observer_sees_every_state_that_lasts() -> TestResult {
         member.leave().await?;
         assert!(now().await?.is_empty());
         watching.close().await?;
-        assert!(matches!(now().await, Err(Error::Closed)));
+        assert_matches!(now().await, Err(Error::Closed));
         Ok(())
     })
     .await
@@ -161,8 +162,8 @@ async fn joining_can_be_dropped_at_any_point() -> TestResult {
                 until("the key goes", async || world.keys("workers/").await.is_empty()).await;
             }
         }
-        assert!(matches!(session.group("").join("").await, Err(Error::InvalidName { .. })));
-        assert!(matches!(session.group("").observe().await.map(drop), Err(Error::InvalidName { .. })));
+        assert_matches!(session.group("").join("").await, Err(Error::InvalidName { .. }));
+        assert_matches!(session.group("").observe().await.map(drop), Err(Error::InvalidName { .. }));
         Ok(())
     })
     .await
@@ -198,12 +199,12 @@ async fn waiting_for_members_ends_when_enough_have_joined() -> TestResult {
         assert!(ours.wait_for(0).await?.is_empty());
         let _a = ours.join("a").await?;
         let mut waiting = ByHand::new(ours.wait_for(2));
-        assert!(matches!(waiting.poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(waiting.poll_until_quiet().await, Progress::Quiet);
         let _b = theirs.join("b").await?;
         assert_eq!(values(&waiting.end().await?), ["a", "b"]);
         assert_eq!(values(&ours.wait_for(1).await?), ["a", "b"]);
         session.close().await?;
-        assert!(matches!(ours.wait_for(3).await, Err(Error::Closed)));
+        assert_matches!(ours.wait_for(3).await, Err(Error::Closed));
         Ok(())
     })
     .await

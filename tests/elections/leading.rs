@@ -102,16 +102,13 @@ async fn work_that_panics_resigns_and_is_an_error_that_says_so() -> TestResult {
         let panics = |_| async { panic!("index {} is out of bounds", 7) };
         let ended = soon("it ends", election.clone().run("us", CancellationToken::new(), panics)).await;
         let error = ended.expect_err("it has panicked");
-        assert!(
-            matches!(&error, Error::Panicked { message, .. } if message == "index 7 is out of bounds"),
-            "{error:?}"
-        );
+        assert_matches!(&error, Error::Panicked { message, .. } if message == "index 7 is out of bounds");
         assert!(election.leader().await?.is_none(), "it has resigned before");
 
         // Where the closure itself panics, too.
         let panics = |_: Arc<Leadership>| -> std::future::Ready<Result<(), !>> { panic!("at once") };
         let ended = soon("it ends", election.clone().try_run("us", CancellationToken::new(), panics)).await;
-        assert!(matches!(ended, Err(Error::Panicked { .. })), "{ended:?}");
+        assert_matches!(ended, Err(Error::Panicked { .. }));
         assert!(election.leader().await?.is_none());
         Ok(())
     })

@@ -1,6 +1,7 @@
 //! A session cannot campaign and join under one name. Its candidate would wait behind its own member for ever.
 //! Nor can it run a job under the name of its election.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::future::pending;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,7 +19,7 @@ const TTL: Duration = Duration::from_secs(10);
 
 async fn is_refused<T: Debug>(call: impl Future<Output = tenure::Result<T>>, by: &str) {
     let refused = soon("it is refused", call).await;
-    assert!(matches!(refused, Err(Error::KindMismatch { stored, .. }) if stored == by), "{refused:?}");
+    assert_matches!(refused, Err(Error::KindMismatch { stored, .. }) if stored == by);
 }
 
 async fn cannot_join(session: &Session) {
@@ -173,10 +174,10 @@ async fn a_try_that_the_sessions_own_term_refuses_warns_once() -> TestResult {
     let (ours, theirs) = (etcd.session(LONG).await?, etcd.session(LONG).await?);
     let warnings = || log.written().matches("this session leads already").count();
     let _term = ours.election("e").try_campaign("").await?;
-    assert!(matches!(theirs.election("e").try_campaign("").await, Err(Error::NotFree { .. })));
+    assert_matches!(theirs.election("e").try_campaign("").await, Err(Error::NotFree { .. }));
     assert_eq!(warnings(), 0);
     for _ in 0..3 {
-        assert!(matches!(ours.election("e").try_campaign("").await, Err(Error::NotFree { .. })));
+        assert_matches!(ours.election("e").try_campaign("").await, Err(Error::NotFree { .. }));
     }
     assert_eq!(warnings(), 1);
     Ok(())

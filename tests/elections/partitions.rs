@@ -1,5 +1,6 @@
 //! Partitions: one holder each, shared out evenly, and moved when replicas come and go.
 
+use std::assert_matches;
 use std::future::{pending, poll_fn};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -60,12 +61,12 @@ async fn whoever_comes_later_with_another_number_is_refused() -> TestResult {
         work.until(&[("a", 4)]).await;
         let late = Replica::start(world, work, "late", 5).await?;
         let refused = soon("an answer", late.running).await?;
-        assert!(matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 5, .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 5, .. }));
         work.until(&[("a", 4)]).await;
         a.stop().await?;
         let session = world.session().await?;
         let none = session.partitions("indexer", 0).run("", CancellationToken::new(), async |_| ()).await;
-        assert!(matches!(none, Err(Error::InvalidOption { .. })));
+        assert_matches!(none, Err(Error::InvalidOption { .. }));
         Ok(())
     })
     .await
@@ -195,7 +196,7 @@ async fn a_replica_that_lost_its_lease_writes_nothing_and_takes_part_again() -> 
         work.revoke(world, session.lease_id()).await?;
         for partition in held {
             let write = Txn::new().and_then([TxnOp::put("late", "write", None)]);
-            assert!(matches!(partition.txn(write).await, Err(Error::Lost(_))));
+            assert_matches!(partition.txn(write).await, Err(Error::Lost(_)));
             refused.fetch_add(1, Ordering::SeqCst);
         }
         assert!(refused.load(Ordering::SeqCst) >= 6);
@@ -245,7 +246,7 @@ async fn a_replica_stays_in_the_group_until_its_work_has_ended() -> TestResult {
         assert_eq!(group.members().await?.len(), 2);
         let others = session.partitions("indexer", 8).run("", CancellationToken::new(), |_| pending::<()>());
         let refused = soon("it is refused", others).await.unwrap_err();
-        assert!(matches!(refused, Error::CapacityMismatch { stored: 4, asked: 8, .. }), "{refused}");
+        assert_matches!(refused, Error::CapacityMismatch { stored: 4, asked: 8, .. });
         finish.cancel();
         soon("it stops", running).await??;
         assert_eq!(group.members().await?.len(), 1);
@@ -274,7 +275,7 @@ async fn nothing_is_written_for_a_partition_that_was_released() -> TestResult {
         assert_eq!(soon("it is released", partition.lost()).await, Loss::Released);
         let write = TxnOp::put("late", "write", None);
         let refused = partition.txn(Txn::new().and_then([write.clone()])).await;
-        assert!(matches!(refused, Err(Error::Lost(Loss::Released))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Lost(Loss::Released)));
         // The key still exists, and a condition of one's own does not hold all the same.
         assert_eq!(world.keys(&key).await, [key]);
         let own = Txn::new().when([partition.compare()]).and_then([write]);

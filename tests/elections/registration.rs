@@ -1,6 +1,7 @@
 //! Keys of the caller's choice that a session keeps on its lease.
 
 use std::any::Any;
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
@@ -74,20 +75,20 @@ async fn a_key_of_somebody_else_is_an_error_that_says_whose_it_is() -> TestResul
         let theirs = other.register("a", "theirs").await?;
         let refused = session.register("a", "mine").await.unwrap_err();
         assert_eq!(refused.to_string(), format!("key \"a\" is taken by \"api-7\", lease {:x}", other.lease_id()));
-        assert!(matches!(refused, Error::KeyTaken { identity: Some(identity), .. } if identity == "api-7"));
+        assert_matches!(refused, Error::KeyTaken { identity: Some(identity), .. } if identity == "api-7");
         assert_eq!(value(world, "a").await, Some(("theirs".to_owned(), other.lease_id())));
 
         client.kv_client().put("b", "an operator's", None).await?;
-        assert!(matches!(session.register("b", "mine").await, Err(Error::KeyTaken { lease: 0, identity: None, .. })));
+        assert_matches!(session.register("b", "mine").await, Err(Error::KeyTaken { lease: 0, identity: None, .. }));
         let lease = client.lease_client().grant(60, None).await?.id();
         client.kv_client().put("b", "a Go client's", Some(PutOptions::new().with_lease(lease))).await?;
         let refused = session.register("b", "mine").await;
-        assert!(matches!(refused, Err(Error::KeyTaken { lease: on, identity: None, .. }) if on == lease));
+        assert_matches!(refused, Err(Error::KeyTaken { lease: on, identity: None, .. }) if on == lease);
 
         // Nor is it taken away with an older registration, which comes back once the key is free.
         theirs.update("theirs still").await?;
         client.kv_client().put("a", "another's", Some(PutOptions::new().with_lease(lease))).await?;
-        assert!(matches!(theirs.update("too late").await, Err(Error::KeyTaken { .. })));
+        assert_matches!(theirs.update("too late").await, Err(Error::KeyTaken { .. }));
         assert_eq!(value(world, "a").await, Some(("another's".to_owned(), lease)));
         client.lease_client().revoke(lease).await?;
         let back = Some(("theirs still".to_owned(), other.lease_id()));
@@ -102,10 +103,10 @@ async fn a_key_that_cannot_be_one_is_refused() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
         for bad in ["", "a/", "~session/1f"] {
-            assert!(matches!(session.register(bad, "").await, Err(Error::InvalidName { .. })), "{bad}");
+            assert_matches!(session.register(bad, "").await, Err(Error::InvalidName { .. }), "{bad}");
         }
         session.close().await?;
-        assert!(matches!(session.register("a", "").await, Err(Error::Closed)));
+        assert_matches!(session.register("a", "").await, Err(Error::Closed));
         Ok(())
     })
     .await

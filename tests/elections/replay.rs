@@ -1,5 +1,6 @@
 //! After a break, an observer makes etcd read 10,000 revisions at most, and misses nothing over a shorter gap.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ async fn proclaim(client: &mut Client, values: &[&str]) -> TestResult {
 async fn sees(observer: &mut Observations, values: &[&str]) -> TestResult {
     for value in values {
         let seen = soon("an observation", observer.next()).await.ok_or("it has ended")??;
-        assert!(matches!(&seen, Observation::Leader(leader) if leader.value() == value.as_bytes()), "{seen:?}");
+        assert_matches!(&seen, Observation::Leader(leader) if leader.value() == value.as_bytes());
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! A leader hands over to a candidate of its choice. This one leads next, with nobody in between, or nothing changes.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +104,7 @@ async fn the_named_candidate_leads_next_and_nobody_in_between() -> TestResult {
 
         assert!(!term.is_valid());
         assert_eq!(soon("it is told", term.lost()).await, Loss::Released);
-        assert!(matches!(term.verify().await, Err(Error::Lost(Loss::Released))));
+        assert_matches!(term.verify().await, Err(Error::Lost(Loss::Released)));
         let next = d.leads().await?;
         next.verify().await?;
         let Some(Ok(Observation::Leader(second))) = soon("an observation", seen.next()).await else {
@@ -232,7 +233,7 @@ async fn a_transfer_whose_answer_is_lost_ends_the_term_although_the_next_leader_
                 gone??;
                 detour.link.reset().await;
                 let outcome = soon("the transfer", transfer).await;
-                assert!(matches!(outcome, Err(Error::Unknown)), "{outcome:?}");
+                assert_matches!(outcome, Err(Error::Unknown));
             }
             // The machine was slower still.
             transferred = &mut transfer => transferred?,
@@ -251,10 +252,7 @@ async fn whoever_does_not_stand_is_an_error_and_nothing_is_written() -> TestResu
         let before = world.revision().await;
         for nobody in ["x", "leader", ""] {
             let refused = term.transfer_to(nobody).await;
-            assert!(
-                matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == nobody),
-                "{refused:?}"
-            );
+            assert_matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == nobody);
         }
         assert_eq!(world.revision().await, before);
         term.verify().await?;
@@ -329,7 +327,7 @@ async fn a_dead_candidate_in_the_way_is_an_error_and_nobody_moves() -> TestResul
             equals("answers", 1, async || world.keys("~session/consent/").await.len()).await;
             world.client().put("~session/transfer/e/0-0", "noise", None).await.expect("etcd is there");
         });
-        assert!(matches!(&refused, Err(Error::CannotBeAsked { identity, .. }) if identity == "dead"), "{refused:?}");
+        assert_matches!(&refused, Err(Error::CannotBeAsked { identity, .. }) if identity == "dead");
         world.client().delete("~session/transfer/e/0-0", None).await?;
         all_is_taken_away(world).await;
         assert_eq!(tokens(&election).await?, before);
@@ -355,7 +353,7 @@ async fn a_ticket_gives_way_while_it_is_awaited_and_keeps_its_place_otherwise() 
         equals("candidates", 3, async || order(&election).await.unwrap().len()).await;
         let [c] = stand(world, "e", ["c"]).await?;
         let refused = soon("the transfer", term.transfer_to("c")).await;
-        assert!(matches!(&refused, Err(Error::CannotBeAsked { identity, .. }) if identity == "ticket"), "{refused:?}");
+        assert_matches!(&refused, Err(Error::CannotBeAsked { identity, .. }) if identity == "ticket");
         assert_eq!(order(&election).await?, ["leader", "ticket", "limited", "c"]);
         all_is_taken_away(world).await;
 
@@ -414,7 +412,7 @@ async fn a_named_candidate_that_goes_meanwhile_is_an_error_and_nobody_moves() ->
         c.session.close().await?;
         let slow = tokio::spawn(async move { slow.granted().await });
         let refused = soon("the transfer", transfer).await?;
-        assert!(matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == "c"), "{refused:?}");
+        assert_matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == "c");
         assert_eq!(tokens(&election).await?, before[..2]);
         all_is_taken_away(world).await;
         term.verify().await?;
@@ -432,7 +430,7 @@ async fn a_named_candidate_that_goes_when_all_have_agreed_is_an_error_and_the_te
     on_etcd(async |world| {
         let (election, term, mut slow, c, transfer) = half_way(world).await?;
         let mut granted = ByHand::new(slow.granted());
-        assert!(matches!(granted.poll(3, Drops::AtOnce).await, Progress::Polled | Progress::Quiet));
+        assert_matches!(granted.poll(3, Drops::AtOnce).await, Progress::Polled | Progress::Quiet);
         let decided = async || {
             let found = world.client().get("~session/transfer/", Some(GetOptions::new().with_prefix())).await;
             found.unwrap().kvs().iter().any(|kv| kv.value_str().unwrap().contains("commit"))
@@ -446,7 +444,7 @@ async fn a_named_candidate_that_goes_when_all_have_agreed_is_an_error_and_the_te
         c.session.close().await?;
         let slow = tokio::spawn(async move { slow.granted().await });
         let refused = soon("the transfer", transfer).await?;
-        assert!(matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == "c"), "{refused:?}");
+        assert_matches!(&refused, Err(Error::NotACandidate { identity, .. }) if identity == "c");
         term.verify().await?;
         all_is_taken_away(world).await;
         assert_eq!(order(&election).await?, ["leader", "slow"]);
@@ -463,12 +461,12 @@ async fn a_leader_that_is_lost_meanwhile_is_told_and_the_order_stays() -> TestRe
         let (_, term, mut slow, c, transfer) = half_way(world).await?;
         world.client().delete(term.key(), None).await?;
         let refused = soon("the transfer", transfer).await?;
-        assert!(matches!(refused, Err(Error::Lost(Loss::Deleted))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Lost(Loss::Deleted)));
         all_is_taken_away(world).await;
         soon("its turn", slow.granted()).await?.resign().await?;
         c.leads().await?.resign().await?;
         let refused = term.transfer_to("c").await;
-        assert!(matches!(refused, Err(Error::Lost(Loss::Deleted))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Lost(Loss::Deleted)));
         Ok(())
     })
     .await
@@ -517,11 +515,11 @@ async fn a_second_transfer_waits_for_the_first() -> TestResult {
     on_etcd(async |world| {
         let (_, term, mut slow, c, transfer) = half_way(world).await?;
         let mut second = ByHand::new(term.transfer_to("slow"));
-        assert!(matches!(second.poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(second.poll_until_quiet().await, Progress::Quiet);
         let slow = tokio::spawn(async move { slow.granted().await });
         soon("the transfer", transfer).await??;
         let Progress::Ready(refused) = second.poll_until_quiet().await else { panic!("it waits") };
-        assert!(matches!(refused, Err(Error::Lost(Loss::Released))), "{refused:?}");
+        assert_matches!(refused, Err(Error::Lost(Loss::Released)));
         c.leads().await?.resign().await?;
         soon("its turn", slow).await??.resign().await?;
         Ok(())
@@ -637,6 +635,6 @@ async fn the_next_candidate_leads_if_the_successor_vanishes_at_the_last_moment()
         etcd.expire(chosen.lease_id());
     };
     let (transferred, ()) = tokio::join!(term.transfer_to("chosen"), vanish);
-    assert!(matches!(transferred, Err(Error::NotACandidate { .. })), "{transferred:?}");
+    assert_matches!(transferred, Err(Error::NotACandidate { .. }));
     Ok(soon("somebody leads", next.granted()).await?.resign().await?)
 }

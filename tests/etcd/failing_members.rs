@@ -1,6 +1,7 @@
 //! What a client does and says when its member fails, and that it stays if moving does not help.
 //! `timing/half_working.rs` has the table of all that can fail.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::backend::Backend;
@@ -38,7 +39,7 @@ async fn an_observer_moves_from_a_member_whose_watches_are_silent() -> TestResul
     let (first, _second, mut seen) = on_the_first_of_two(&etcd, observe).await?;
     first.suffer(Sickness { kinds: vec![Requests::Watches], symptom: Symptom::Silence });
     let _term = etcd.session(LONG).await?.election("name").campaign("").await?;
-    assert!(matches!(soon("the leader is seen", seen.next()).await, Some(Ok(Observation::Leader(_)))));
+    assert_matches!(soon("the leader is seen", seen.next()).await, Some(Ok(Observation::Leader(_))));
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Sessions, locks and elections on the etcd in memory, with all its faults, in virtual time.
 
+use std::assert_matches;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
@@ -86,7 +87,7 @@ async fn a_leader_is_elected_and_replaced() -> Result<()> {
     assert_eq!(election.leader().await?.expect("a leader").value(), b"a");
     assert!(etcd.expire(first.lease_id()));
     let next = election.campaign("b").await?;
-    assert!(matches!(term.lost().await, Loss::Revoked | Loss::Expired));
+    assert_matches!(term.lost().await, Loss::Revoked | Loss::Expired);
     assert!(next.token() > term.token());
     Ok(())
 }
@@ -194,7 +195,7 @@ async fn a_refusal_in_the_words_of_a_test_is_a_refusal() -> Result<()> {
     for refused in [3, 5, 7, 9, 12, 15] {
         etcd.fail_next(refused, "denied");
         let error = guard.txn(Txn::new().and_then([TxnOp::put("a", "1", None)])).await.expect_err("refused");
-        assert!(matches!(error, Error::Etcd { code, .. } if code == refused), "{error:?}");
+        assert_matches!(error, Error::Etcd { code, .. } if code == refused);
         assert!(error.to_string().starts_with("etcd: denied") && !error.is_transient(), "{error}");
     }
     assert_eq!(etcd.revision(), revision);
@@ -242,7 +243,7 @@ async fn a_server_that_was_killed_refuses_connections_until_it_starts_again() ->
     let guard = session.mutex("jobs").lock().await?;
     etcd.kill();
     let refused = etcd.session(TTL).await.expect_err("nobody listens");
-    assert!(matches!(refused, Error::Etcd { .. }), "{refused}");
+    assert_matches!(refused, Error::Etcd { .. });
     etcd.restart();
     sleep(TTL).await;
     assert!(guard.is_valid());

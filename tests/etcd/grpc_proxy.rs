@@ -1,6 +1,7 @@
 //! The main ways through the crate behind etcd's own `grpc-proxy`, which gives ids to watches by itself and answers
 //! renewals when it renews the lease.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::grpc_proxy::{GrpcProxy, NO_PASSWORDS};
@@ -102,7 +103,7 @@ async fn holders_are_told_of_requests_and_of_losses() -> TestResult {
         world.client().lease_revoke(one.lease_id()).await?;
         // The proxy goes on answering renewals for a moment, so that the key alone seems to be gone.
         let loss = soon("the loss", guard.lost()).await;
-        assert!(matches!(loss, Loss::Revoked | Loss::Deleted), "{loss}");
+        assert_matches!(loss, Loss::Revoked | Loss::Deleted);
         Ok(())
     })
     .await

@@ -1,5 +1,6 @@
 //! Users and passwords, while authentication is off, when it is switched on, when a password changes, and after a restore.
 
+use std::assert_matches;
 use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -53,7 +54,7 @@ async fn a_password_is_no_error_before_authentication_is_enabled() -> TestResult
         assert!(done.status.success(), "{done:?}");
 
         let refused = connect("wrong").await.unwrap_err();
-        assert!(matches!(refused, Error::Etcd { code: 3, .. }) && !refused.is_transient(), "{refused:?}");
+        assert_matches!(refused, Error::Etcd { code: 3, .. } if !refused.is_transient());
         assert!(refused.to_string().contains("authentication failed"), "{refused}");
         let refused = lock(world, "wrong").await?;
         let said = String::from_utf8_lossy(&refused.stderr);
@@ -295,7 +296,7 @@ async fn watches_log_in_or_tell_if_etcd_comes_back_with_authentication() -> Test
     restart(&world).await?;
 
     let _term = root.election("ours/e").campaign("").await?;
-    assert!(matches!(soon("a leader", with_user.next()).await.unwrap()?, Observation::Leader(_)));
+    assert_matches!(soon("a leader", with_user.next()).await.unwrap()?, Observation::Leader(_));
     assert!(!soon("the refusal", without.next()).await.unwrap().unwrap_err().is_transient());
     until("the session warns", async || log.written().contains(REFUSED)).await;
     Ok(())
@@ -310,6 +311,6 @@ async fn a_password_for_a_user_who_has_none_is_refused_for_good() -> TestResult 
     let options = secured::options().with_user("certified", "password");
     let opening = SessionBuilder::connect_with(world.etcd.endpoints(), options).patience(LONG).open();
     let refused = soon("the refusal", opening).await.unwrap_err();
-    assert!(matches!(refused, Error::Etcd { code: 3, .. }) && !refused.is_transient(), "{refused:?}");
+    assert_matches!(refused, Error::Etcd { code: 3, .. } if !refused.is_transient());
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! A proxy that answers by itself proves nothing: etcd may have got the request, or may still get it.
 
+use std::assert_matches;
 use std::collections::HashSet;
 
 use crate::common::mesh::{ENVOY, Fate, Mesh, Says};
@@ -61,7 +62,7 @@ async fn a_fenced_write_is_applied_once_and_its_outcome_is_unknown() -> TestResu
         mesh.answer_next_txn(says, Fate::Passed);
         let outcome = guard.txn(write()).await;
         assert_eq!(take_writes(world, "data").await?, 1);
-        assert!(matches!(outcome, Err(Error::Unknown)), "{outcome:?}");
+        assert_matches!(outcome, Err(Error::Unknown));
         Ok(guard.unlock().await?)
     })
     .await
@@ -77,7 +78,7 @@ async fn a_proxy_that_asks_for_a_login_causes_no_second_write() -> TestResult {
     for says in [Says::Status(Code::Unauthenticated, "Jwt is expired"), Says::Page(401)] {
         let guard = session.mutex("name").lock().await?;
         mesh.answer_next_txn(says, Fate::Passed);
-        assert!(matches!(guard.txn(write()).await, Err(Error::Unknown)));
+        assert_matches!(guard.txn(write()).await, Err(Error::Unknown));
         assert_eq!(take_writes(&world, "data").await?, 1);
     }
     Ok(session.close().await?)
@@ -170,7 +171,7 @@ async fn a_write_that_is_too_large_is_refused_for_certain() -> TestResult {
     let guard = session.mutex("name").lock().await?;
     for size in [1_600_000, 3_000_000] {
         let outcome = guard.txn(Txn::new().and_then([TxnOp::put("data", vec![0; size], None)])).await;
-        assert!(matches!(&outcome, Err(Error::Etcd { message, .. }) if message.contains("too large")), "{outcome:?}");
+        assert_matches!(&outcome, Err(Error::Etcd { message, .. }) if message.contains("too large"));
     }
     Ok(session.close().await?)
 }
@@ -190,6 +191,6 @@ async fn the_outcome_of_a_write_to_a_full_database_is_unknown() -> TestResult {
             return Ok(session.close().await?);
         }
     };
-    assert!(matches!(error, Error::Unknown), "{error:?}");
+    assert_matches!(error, Error::Unknown);
     Ok(session.close().await?)
 }

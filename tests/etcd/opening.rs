@@ -1,5 +1,6 @@
 //! How to open a session, and what it then says about itself.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, until};
@@ -68,7 +69,7 @@ async fn a_builder_connects_by_itself() -> TestResult {
 #[tokio::test]
 async fn an_endpoint_that_is_no_uri_is_an_invalid_option() {
     let error = Session::connect("not a uri").await.expect_err("it has spaces");
-    assert!(matches!(error, Error::InvalidOption { option: "endpoints", .. }), "{error:?}");
+    assert_matches!(error, Error::InvalidOption { option: "endpoints", .. });
 }
 
 /// Each session has two streams on the connection. Were requests given up under that load, the client would close the
@@ -110,7 +111,7 @@ async fn a_patient_opening_waits_until_etcd_is_up() -> TestResult {
     on_etcd(async |world: &World| {
         world.etcd.kill(0)?;
         let impatient = soon("it gives up", world.builder().patience(Duration::ZERO).open()).await;
-        assert!(matches!(impatient, Err(Error::Etcd { .. })), "{impatient:?}");
+        assert_matches!(impatient, Err(Error::Etcd { .. }));
         let mut opening = tokio::spawn(world.builder().patience(LONG).open());
         assert!(timeout(Duration::from_secs(3), &mut opening).await.is_err(), "nobody was there");
         world.etcd.restart(0).await?;

@@ -1,5 +1,6 @@
 //! Behind real nginx and HAProxy, work goes on.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -179,7 +180,7 @@ async fn a_write_whose_reply_haproxy_has_lost_is_not_sent_again() -> TestResult 
     };
     let (outcome, ()) = tokio::join!(guard.txn(Txn::new().and_then([TxnOp::put("data", "", None)])), cut);
     assert_eq!(world.client().get("data", None).await?.kvs()[0].version(), 1);
-    assert!(matches!(outcome, Err(Error::Unknown)), "{outcome:?}");
+    assert_matches!(outcome, Err(Error::Unknown));
     Ok(session.close().await?)
 }
 

@@ -1,5 +1,6 @@
 //! TLS to etcd, with certificates made by the test: what connects, and what the errors say if something is wrong.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -120,7 +121,7 @@ impl Secure {
         let endpoint = format!("https://{}", self.address);
         let tls = TlsOptions::new().identity(Identity::from_pem(self.read(cert)?, self.read(key)?));
         let error = Session::connect_with(&endpoint, tenure::connect_options().with_tls(tls)).await.unwrap_err();
-        assert!(matches!(error, Error::InvalidOption { option: "options", .. }), "{error:?}");
+        assert_matches!(error, Error::InvalidOption { option: "options", .. });
         let mut command = tools::command(TENURE);
         command.current_dir(self.dir.path()).args(["ls", "--endpoints", &endpoint, "--cacert", "ca.pem"]);
         let output = soon("it ends", command.args(["--cert", cert, "--key", key]).output()).await?;

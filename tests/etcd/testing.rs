@@ -1,5 +1,6 @@
 //! The etcd that all other tests use: it works, it fails on demand, and it leaves nothing behind.
 
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -52,7 +53,7 @@ async fn a_cluster_survives_a_crash_of_its_leader_and_takes_it_back() -> TestRes
 
     etcd.kill(first)?;
     assert_eq!(etcd.pid(first), None);
-    assert!(matches!(etcd.kill(first), Err(Error::NotRunning { member, .. }) if member == first));
+    assert_matches!(etcd.kill(first), Err(Error::NotRunning { member, .. }) if member == first);
     let second = etcd.leader().await?;
     assert_ne!(second, first);
     etcd.member_client(second).await?.put("key", "between", None).await?;
@@ -144,7 +145,7 @@ async fn a_member_stops_in_good_order_even_when_paused() -> TestResult {
     etcd.pause(0)?;
     etcd.stop(0).await?;
     assert_eq!(etcd.pid(0), None);
-    assert!(matches!(etcd.pause(0), Err(Error::NotRunning { member: 0, .. })));
+    assert_matches!(etcd.pause(0), Err(Error::NotRunning { member: 0, .. }));
     etcd.restart(0).await?;
     let found = etcd.client().await?.get("key", None).await?;
     assert_eq!(found.kvs()[0].value(), b"value");
@@ -176,7 +177,7 @@ async fn metrics_count_the_requests() -> TestResult {
     let missing = etcd.metric(0, "no_such_metric", "").await.unwrap_err();
     assert!(missing.to_string().contains("no_such_metric"), "{missing}");
     etcd.kill(0)?;
-    assert!(matches!(etcd.metrics(0).await, Err(Error::Io { .. })));
+    assert_matches!(etcd.metrics(0).await, Err(Error::Io { .. }));
     Ok(())
 }
 
@@ -184,7 +185,7 @@ async fn metrics_count_the_requests() -> TestResult {
 #[tokio::test]
 async fn a_failed_start_quotes_the_log() -> TestResult {
     let failed = Etcd::start_with(&["--no-such-flag"]).await.unwrap_err();
-    assert!(matches!(failed, Error::Exited { member: 0, .. }), "{failed}");
+    assert_matches!(failed, Error::Exited { member: 0, .. });
     assert!(failed.to_string().contains("no-such-flag"), "{failed}");
     Ok(())
 }
@@ -240,7 +241,7 @@ async fn a_start_whose_port_stays_taken_gives_up() -> TestResult {
     let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
     let url = format!("http://{}", taken.local_addr()?);
     let failed = Etcd::start_with(&["--listen-client-urls", &url]).await.unwrap_err();
-    assert!(matches!(failed, Error::Exited { member: 0, .. }), "{failed}");
+    assert_matches!(failed, Error::Exited { member: 0, .. });
     assert!(failed.to_string().contains("address already in use"), "{failed}");
     Ok(())
 }

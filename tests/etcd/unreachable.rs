@@ -1,5 +1,6 @@
 //! An etcd that is not there is an error, soon, which says where, what was expected there, and what to try.
 
+use std::assert_matches;
 use std::error::Error as _;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ async fn nobody_there_is_an_error_within_two_seconds() -> TestResult {
     let mut connecting: JoinSet<_> = (0..8).map(|_| Session::connect([closed.clone()])).collect();
     while let Some(connected) = connecting.join_next().await {
         let error = connected?.expect_err("nobody is there");
-        assert!(matches!(error, Error::Etcd { code: 14, .. }) && error.is_transient(), "{error:?}");
+        assert_matches!(error, Error::Etcd { code: 14, .. } if error.is_transient());
         assert_eq!(error.to_string(), format!("etcd at {closed}: connection refused"));
         assert!(error.source().is_some_and(|cause| cause.is::<etcd_client::Error>()), "{error:?}");
         for cause in std::iter::successors(error.source(), |&cause| cause.source()) {

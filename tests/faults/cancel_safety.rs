@@ -6,6 +6,7 @@
 //! is left.
 
 use std::any::Any;
+use std::assert_matches;
 use std::pin::Pin;
 
 use crate::common::{
@@ -446,7 +447,7 @@ async fn a_dropped_force_release_ends_the_hold_or_leaves_it() -> TestResult {
                 let progress = ending.poll(polls, drops).await;
                 drop(ending);
                 if let Progress::Ready(ended) = &progress {
-                    assert!(matches!(ended, Ok(true)), "{case}: {ended:?}");
+                    assert_matches!(ended, Ok(true), "{case}");
                     assert_eq!(soon(&case, guard.lost()).await, Loss::Deleted, "{case}");
                 }
                 match guard.unlock().await {

@@ -1,5 +1,6 @@
 //! A session ends when it is closed or when its last handle is dropped. All its keys are then deleted.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -34,12 +35,12 @@ async fn closing_tells_those_who_hold_and_takes_everything_along() -> TestResult
         assert!(dropped.load(Ordering::SeqCst), "`run` has not dropped its work");
         assert_eq!(soon("`lost` fires", lost).await?, Loss::Closed);
         assert_eq!(soon("`run` ends", running).await?, Err(Loss::Closed));
-        assert!(matches!(soon("the wait ends", waiting).await?, Err(Error::Closed)));
-        assert!(matches!(soon("the wait ends", ticket.granted()).await, Err(Error::Closed)));
+        assert_matches!(soon("the wait ends", waiting).await?, Err(Error::Closed));
+        assert_matches!(soon("the wait ends", ticket.granted()).await, Err(Error::Closed));
         assert!(!guard.is_valid() && guard.deadline().has_passed() && session.deadline().has_passed());
         assert_eq!(session.health().get(), Health::Lost(Loss::Closed));
         let guard = Arc::into_inner(guard).expect("its work is dropped");
-        assert!(matches!(guard.unlock().await, Err(Error::Lost(Loss::Closed))));
+        assert_matches!(guard.unlock().await, Err(Error::Lost(Loss::Closed)));
         Ok(())
     })
     .await
@@ -103,10 +104,10 @@ async fn a_closed_session_stays_closed_for_all_clones() -> TestResult {
         soon("it is closed", session.close()).await?;
         let before = world.revision().await;
         for mutex in [&mutex, &clone.mutex("other")] {
-            assert!(matches!(soon("an answer", mutex.lock()).await, Err(Error::Closed)));
-            assert!(matches!(soon("an answer", mutex.try_lock()).await, Err(Error::Closed)));
-            assert!(matches!(soon("an answer", mutex.try_lock_for(common::LIMIT)).await, Err(Error::Closed)));
-            assert!(matches!(soon("an answer", mutex.enqueue()).await, Err(Error::Closed)));
+            assert_matches!(soon("an answer", mutex.lock()).await, Err(Error::Closed));
+            assert_matches!(soon("an answer", mutex.try_lock()).await, Err(Error::Closed));
+            assert_matches!(soon("an answer", mutex.try_lock_for(common::LIMIT)).await, Err(Error::Closed));
+            assert_matches!(soon("an answer", mutex.enqueue()).await, Err(Error::Closed));
         }
         assert_eq!(health.get(), Health::Lost(Loss::Closed));
         assert_eq!(clone.lease_id(), lease, "a closed session asks for no lease");
@@ -154,7 +155,7 @@ async fn closing_ends_at_the_deadline_where_etcd_does_not_answer() -> TestResult
         let closing = tokio::spawn(async move { closing.close().await });
         assert_eq!(soon("`run` ends", guard.run(endless(flag))).await, Err(Loss::Closed));
         assert!(dropped.load(Ordering::SeqCst));
-        assert!(matches!(soon("the wait ends", waiting).await?, Err(Error::Closed)));
+        assert_matches!(soon("the wait ends", waiting).await?, Err(Error::Closed));
         soon("it is closed", closing).await??;
         world.etcd.resume(0)?;
         Ok(())
@@ -175,7 +176,7 @@ async fn closing_takes_no_longer_than_the_ttl() -> TestResult {
             if frozen {
                 world.etcd.pause(0)?;
             } else {
-                assert!(matches!(running.poll_until_quiet().await, common::Progress::Quiet));
+                assert_matches!(running.poll_until_quiet().await, common::Progress::Quiet);
             }
             drop(dropped);
             let begun = std::time::Instant::now();
@@ -253,9 +254,9 @@ fn a_session_that_outlives_its_runtime_is_closed() -> TestResult {
         assert_eq!(soon("`lost` fires", guard.lost()).await, Loss::Closed);
         let (mut ticket, term) = ticket;
         soon("the term ends", term.ending().cancelled_owned()).await;
-        assert!(matches!(soon("an answer", ticket.granted()).await, Err(Error::Closed)));
-        assert!(matches!(soon("an answer", session.mutex("other").lock()).await, Err(Error::Closed)));
-        assert!(matches!(soon("an answer", session.mutex("other").try_lock()).await, Err(Error::Closed)));
+        assert_matches!(soon("an answer", ticket.granted()).await, Err(Error::Closed));
+        assert_matches!(soon("an answer", session.mutex("other").lock()).await, Err(Error::Closed));
+        assert_matches!(soon("an answer", session.mutex("other").try_lock()).await, Err(Error::Closed));
         equals("the health", Health::Lost(Loss::Closed), async || session.health().get()).await;
         soon("it is closed", session.close()).await?;
         drop((guard, ticket, term, session));
@@ -342,7 +343,7 @@ async fn a_run_returns_what_its_work_returns() -> TestResult {
         // Dropped half-way, it drops its work, and the hold goes on.
         let (flag, dropped) = DropFlag::new();
         let mut running = common::ByHand::new(guard.run(endless(flag)));
-        assert!(matches!(running.poll_until_quiet().await, common::Progress::Quiet));
+        assert_matches!(running.poll_until_quiet().await, common::Progress::Quiet);
         drop(running);
         assert!(dropped.load(Ordering::SeqCst));
         guard.verify().await?;

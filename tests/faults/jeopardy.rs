@@ -1,5 +1,6 @@
 //! While renewals fail, nothing new begins, although writes may pass: after a fail-over, or while a gateway hangs.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -140,7 +141,7 @@ async fn the_health_begins_with_its_present_value_and_ends_with_the_session() ->
     session.close().await?;
     let closed = Health::Lost(tenure::Loss::Closed);
     assert_eq!([health.next().await, health.next().await, health.next().await], [Some(closed), None, None]);
-    assert!(matches!(health.wait_for(Health::is_safe).await, Err(tenure::Error::Closed)));
+    assert_matches!(health.wait_for(Health::is_safe).await, Err(tenure::Error::Closed));
     assert_eq!((health.wait_for(|now| !now.is_safe()).await?, health.get()), (closed, closed));
     Ok(())
 }

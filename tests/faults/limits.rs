@@ -1,6 +1,7 @@
 //! Calls return although etcd does not: those with a time limit within it, those that give something up at the
 //! deadline.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{IfFree as _, LIMIT, LONG, TestResult, World, equals, on_both, on_etcd, soon, until};
@@ -54,7 +55,7 @@ async fn a_limit_is_kept_by_each_kind_of_lock_while_etcd_hangs() -> TestResult {
             })
             .await?;
             for (call, outcome) in calls {
-                assert!(matches!(outcome, Err(Error::Unknown | Error::Etcd { .. })), "{call}: {outcome:?}");
+                assert_matches!(outcome, Err(Error::Unknown | Error::Etcd { .. }), "{call}");
             }
         }
         Ok(soon("it is closed", session.close()).await?)
@@ -99,7 +100,7 @@ async fn what_gives_a_key_up_returns_at_the_deadline_while_etcd_hangs() -> TestR
         world.etcd.resume(0)?;
         // The session is closed meanwhile, which ends them, too.
         for outcome in [left_group, withdrawn, updated] {
-            assert!(matches!(outcome, Err(Error::Closed | Error::Unknown | Error::Lost(Loss::Expired))), "{outcome:?}");
+            assert_matches!(outcome, Err(Error::Closed | Error::Unknown | Error::Lost(Loss::Expired)));
         }
         closed?;
         Ok(())
@@ -118,7 +119,7 @@ async fn leaving_and_then_closing_ends_while_etcd_hangs() -> TestResult {
         world.etcd.pause(0)?;
         let limit = session.deadline().remaining() + Duration::from_secs(1);
         let left = timeout(limit, member.leave()).await.map_err(|_| "it does not leave")?;
-        assert!(matches!(left, Err(Error::Lost(Loss::Expired))), "{left:?}");
+        assert_matches!(left, Err(Error::Lost(Loss::Expired)));
         timeout(Duration::from_secs(4), session.close()).await.map_err(|_| "it does not close")??;
         world.etcd.resume(0)?;
         soon("etcd answers again", kept.withdraw()).await?;

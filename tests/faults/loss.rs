@@ -1,6 +1,7 @@
 //! A holder always learns that it has lost its lock, and why. Its work is dropped, and the session continues with a new
 //! lease.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -49,7 +50,7 @@ impl Held {
         assert_eq!(guard.lost().await, expected);
         assert_eq!(guard.run(async { unreachable!("it is not started any more") }).await, Err::<(), _>(expected));
         let guard = Arc::into_inner(guard).expect("its work is dropped");
-        assert!(matches!(guard.unlock().await, Err(Error::Lost(loss)) if loss == expected));
+        assert_matches!(guard.unlock().await, Err(Error::Lost(loss)) if loss == expected);
         Ok(())
     }
 }
@@ -147,12 +148,12 @@ async fn an_unlock_that_finds_no_key_says_why() -> TestResult {
             let guard = session.mutex("name").lock().await?;
             world.client().delete(guard.key(), None).await?;
             let unlocked = soon("an answer", guard.unlock()).await;
-            assert!(matches!(unlocked, Err(Error::Lost(Loss::Deleted))), "{unlocked:?}");
+            assert_matches!(unlocked, Err(Error::Lost(Loss::Deleted)));
 
             let guard = session.mutex("name").lock().await?;
             world.client().lease_revoke(session.lease_id()).await?;
             let unlocked = soon("an answer", guard.unlock()).await;
-            assert!(matches!(unlocked, Err(Error::Lost(Loss::Revoked))), "{unlocked:?}");
+            assert_matches!(unlocked, Err(Error::Lost(Loss::Revoked)));
         }
         Ok(())
     })
@@ -168,7 +169,7 @@ async fn a_ticket_whose_key_was_deleted_has_no_position_until_it_is_waited_for()
         let mut ticket = waiting.mutex("name").enqueue().await?;
         let key = waiting.mutex("name").queue().await?[1].key().to_owned();
         world.client().delete(key, None).await?;
-        assert!(matches!(ticket.position().await, Err(Error::Lost(Loss::Deleted))));
+        assert_matches!(ticket.position().await, Err(Error::Lost(Loss::Deleted)));
         let next = tokio::spawn(async move { ticket.granted().await });
         until("it queues again", async || world.keys("name/").await.len() == 2).await;
         guard.unlock().await?;
@@ -274,7 +275,7 @@ async fn a_lost_guard_stays_lost_under_the_next_lease() -> TestResult {
         .await?;
         assert!(new.token() > old.token());
         assert!(new.is_valid() && !old.is_valid());
-        assert!(matches!(old.verify().await, Err(Error::Lost(Loss::Revoked))));
+        assert_matches!(old.verify().await, Err(Error::Lost(Loss::Revoked)));
         drop(old);
         new.verify().await?;
         new.unlock().await?;
@@ -386,7 +387,7 @@ async fn a_hold_ends_with_the_answer_that_it_is_gone() -> TestResult {
                 "verify" => guard.verify().await,
                 _ => guard.txn(Txn::new()).await.map(drop),
             };
-            assert!(matches!(answer, Err(Error::Lost(Loss::Deleted))), "{ask}: {answer:?}");
+            assert_matches!(answer, Err(Error::Lost(Loss::Deleted)), "{ask}");
             assert!(!guard.is_valid());
             assert_eq!(guard.lost().await, Loss::Deleted);
         }

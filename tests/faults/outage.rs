@@ -1,5 +1,6 @@
 //! Waiting survives an outage of etcd, a compaction, and a change of etcd's leader.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::proxy::{self, Mode};
@@ -285,7 +286,7 @@ async fn a_lease_whose_grant_is_not_heard_of_is_given_back() -> TestResult {
         let opening = tokio::spawn(opening);
         until("a lease", async || world.leases().await.len() == 1).await;
         let opened = soon("an end", opening).await?;
-        assert!(matches!(opened, Err(Error::Etcd { .. })), "{opened:?}");
+        assert_matches!(opened, Err(Error::Etcd { .. }));
         equals("leases", Vec::new(), async || world.leases().await).await;
         Ok(())
     })

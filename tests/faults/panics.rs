@@ -1,5 +1,6 @@
 //! A subscriber or a recorder may panic. So nothing calls them while its thread panics: that would abort the process.
 
+use std::assert_matches;
 use std::future::pending;
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -112,7 +113,7 @@ fn a_subscriber_that_panics_in_an_outage_ends_only_the_session() {
         let _guard = session.mutex("name").lock().await?;
         etcd.freeze();
         soon("it ends", session.health().wait_for(|health| *health == Health::Lost(Loss::Closed))).await?;
-        assert!(matches!(session.mutex("other").lock().await, Err(Error::Closed)));
+        assert_matches!(session.mutex("other").lock().await, Err(Error::Closed));
         Ok(())
     }));
 }

@@ -1,5 +1,6 @@
 //! A session that has lost its lease waits for slow answers. Its callers keep their limits.
 
+use std::assert_matches;
 use std::future::pending;
 use std::time::Duration;
 
@@ -112,7 +113,7 @@ async fn a_replica_does_not_follow_its_own_key_of_a_lost_lease() -> TestResult {
         etcd.restart();
         let knows_a_leader = |role: &Role| matches!(role, Role::Leading(_) | Role::Following(Some(_)));
         let next = soon("a leader", role.wait_for(knows_a_leader)).await?;
-        assert!(matches!(next, Role::Leading(_)), "{next:?} after {outage:?}");
+        assert_matches!(next, Role::Leading(_), "after {outage:?}");
         session.close().await?;
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! A release fails while its lease is renewed, so the key blocks its queue.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::log::Log;
@@ -49,10 +50,7 @@ async fn each_kind_of_release_warns_after_one_ttl_and_goes_on() -> TestResult {
         tokio::join!(soon("the release", release), early).0.unwrap();
         let written = log.written();
         let warnings: Vec<_> = written.lines().filter(|line| line.contains(FAILING)).collect();
-        assert!(
-            matches!(warnings[..], [line] if line.contains(name) && line.contains("no healthy upstream")),
-            "{written}"
-        );
+        assert_matches!(warnings[..], [line] if line.contains(name) && line.contains("no healthy upstream"), "{written}");
     };
 
     let guard = session.mutex("my-lock").lock().await?;

@@ -1,6 +1,7 @@
 //! etcd's history is rewound: groups, partitions, requests, transfers of the leadership, viewers and the command start
 //! afresh from what is true now. `restored_locks.rs` tests the same for locks and observers.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex};
@@ -235,7 +236,7 @@ async fn a_pending_request_for_revocation_is_void() -> TestResult {
             drop(guard);
             let guard = soon("it is free", holder.mutex("name").lock()).await?;
             let requested = ByHand::new(guard.revocation_requested()).poll_until_quiet().await;
-            assert!(matches!(requested, Progress::Quiet), "{requested:?}");
+            assert_matches!(requested, Progress::Quiet);
             until("the other session has noticed, too", async || asking.lease_id() != lease).await;
             asking.mutex("name").request_revocation("new").await?;
             assert_eq!(soon("it is asked", guard.revocation_requested()).await.reason(), "new");

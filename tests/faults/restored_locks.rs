@@ -1,6 +1,7 @@
 //! etcd's history is rewound: an operator restores an older snapshot, or deletes the data. Nothing that was known
 //! before is true any more: holds are lost, whoever waits queues again, and observers say what is true now.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::log::Log;
@@ -202,7 +203,7 @@ async fn a_withdrawal_that_found_another_owner_shows_the_rewind() -> TestResult 
 async fn an_update_that_found_another_owner_shows_the_rewind() -> TestResult {
     an_undone_change_shows_the_rewind(register, async |session, entry| {
         session.client().put(entry.key(), "by an operator", None).await?;
-        assert!(matches!(entry.update("new").await, Err(Error::KeyTaken { .. })));
+        assert_matches!(entry.update("new").await, Err(Error::KeyTaken { .. }));
         entry.withdraw().await
     })
     .await

@@ -1,5 +1,6 @@
 //! What is too large for etcd is refused at once, and whatever etcd has stored can be read.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -170,7 +171,7 @@ async fn large_proposals_are_listed_observed_and_waited_behind() -> TestResult {
         assert_eq!(session.mutex("office").queue().await?.len(), 6);
         let mut seen = election.observe().await?;
         let first = soon("an observation", seen.next()).await.expect("it goes on")?;
-        assert!(matches!(first, Observation::Leader(leader) if leader.value() == value(0)));
+        assert_matches!(first, Observation::Leader(leader) if leader.value() == value(0));
         for args in [["ls", "--json"], ["show", "office"]] {
             let mut command = tools::command(TENURE);
             command.arg("--endpoints").arg(world.etcd.endpoints().join(",")).args(args);

@@ -1,5 +1,6 @@
 //! Wrong credentials and missing permissions fail at once. An expired token costs neither a hold nor a place.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -68,7 +69,7 @@ async fn wrong_credentials_are_an_error_at_once() -> TestResult {
         let client = client_as(world, "user", "user").await?;
         client_as(world, "root", "root").await?.user_change_password("user", "new").await?;
         let error = soon("an answer", Session::open(client)).await.unwrap_err();
-        assert!(matches!(error, Error::Etcd { .. }), "{error:?}");
+        assert_matches!(error, Error::Etcd { .. });
         disable_auth(world).await
     })
     .await
@@ -79,7 +80,7 @@ async fn a_session_without_credentials_is_refused_where_they_are_needed() -> Tes
     on_etcd(async |world: &World| {
         enable_auth(world).await?;
         let error = soon("an answer", Session::connect(world.etcd.endpoints())).await.unwrap_err();
-        assert!(matches!(error, Error::Etcd { .. }), "{error:?}");
+        assert_matches!(error, Error::Etcd { .. });
         assert!(error.to_string().contains("user name is empty"), "{error}");
         disable_auth(world).await
     })
@@ -95,7 +96,7 @@ async fn a_role_for_the_own_prefix_is_told_both_ways_out() -> TestResult {
         client_as(world, "root", "root").await?.role_revoke_permission("role", "~session/", Some(prefix)).await?;
         let client = client_as(world, "user", "user").await?;
         let error = soon("an answer", Session::open(client.clone())).await.unwrap_err();
-        assert!(matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. }) && !error.is_transient(), "{error:?}");
+        assert_matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. } if !error.is_transient());
         for part in
             ["permission denied (asked for \"~session/", "`readwrite` on the prefix \"~session/\"", "`namespace`"]
         {
@@ -140,7 +141,7 @@ async fn a_name_without_permission_is_an_error_at_once() -> TestResult {
                 error.to_string().contains("\"theirs/name/") && !error.to_string().contains("namespace"),
                 "{error}"
             );
-            assert!(matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. }), "{error:?}");
+            assert_matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. });
         }
         assert!(ours.is_valid());
         ours.unlock().await?;
@@ -369,7 +370,7 @@ async fn a_wait_that_may_not_be_watched_any_more_costs_no_other() -> TestResult 
             // Whoever asks again at once takes over no place that nobody watches.
             for _ in 0..5 {
                 let error = mutex.lock().await.unwrap_err();
-                assert!(matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. }), "{error:?}");
+                assert_matches!(error, Error::Etcd { code: PERMISSION_DENIED, .. });
             }
         });
         until("it queues", async || holding.mutex("theirs/name").queue().await.is_ok_and(|queue| queue.len() == 2))
@@ -585,7 +586,7 @@ async fn busy_sessions_go_on_when_authentication_is_switched_on() -> TestResult 
     world.etcd.pause(0)?;
     let locks = try_join_all(mutexes.iter().map(|mutex| mutex.with(async |_| ())));
     let mut all = ByHand::new(async { tokio::join!(admin.auth_enable(), locks) });
-    assert!(matches!(all.poll_until_quiet().await, Progress::Quiet));
+    assert_matches!(all.poll_until_quiet().await, Progress::Quiet);
     world.etcd.resume(0)?;
     let (enabled, locked) = all.end().await;
     enabled?;

@@ -1,5 +1,6 @@
 //! A bad name, option or address fails at once, the error names the reason, and nothing is written.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use crate::common::log::Log;
@@ -116,7 +117,7 @@ async fn without_an_etcd_the_error_comes_within_the_time_limit() -> TestResult {
     let nobody = port.address.to_string();
     let begun = Instant::now();
     let error = soon("an answer", Session::connect([nobody])).await.unwrap_err();
-    assert!(matches!(error, Error::Etcd { .. }), "{error:?}");
+    assert_matches!(error, Error::Etcd { .. });
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
     Ok(())
 }
@@ -131,7 +132,7 @@ async fn where_nobody_answers_the_error_comes_within_the_time_limit() -> TestRes
         let client = Client::connect([&address], options).await?;
         let begun = Instant::now();
         let error = soon("an answer", Session::open(client)).await.unwrap_err();
-        assert!(matches!(error, Error::Etcd { .. }), "{error:?} after {:?}", begun.elapsed());
+        assert_matches!(error, Error::Etcd { .. }, "after {:?}", begun.elapsed());
         assert!(begun.elapsed() < Duration::from_secs(7), "{:?}", begun.elapsed());
     }
     Ok(())
@@ -156,7 +157,7 @@ async fn more_than_ten_thousand_names_are_refused_at_once() -> TestResult {
         session.try_with_all_for(names(), limit, async |_| ()).now_or_never().map(Result::err),
     ] {
         let error = refused.flatten().ok_or("it is not refused at once")?;
-        assert!(matches!(error, Error::InvalidOption { option: "names", .. }) && error.to_string().contains("10000"));
+        assert_matches!(error, Error::InvalidOption { option: "names", .. } if error.to_string().contains("10000"));
     }
     let twice = names().take(10_000).chain(names().take(10_000));
     assert!(session.lock_all(twice).now_or_never().is_none(), "a name that occurs twice counts once");
@@ -168,9 +169,9 @@ async fn more_than_a_thousand_endpoints_are_refused() -> TestResult {
     let etcd = tenure::testing::Etcd::start().await?;
     let endpoints = |count| vec![etcd.endpoints()[0].clone(); count];
     let error = Session::connect(endpoints(1_001)).await.err().ok_or("it opens")?;
-    assert!(matches!(error, Error::InvalidOption { option: "endpoints", .. }) && error.to_string().contains("1000"));
+    assert_matches!(error, Error::InvalidOption { option: "endpoints", .. } if error.to_string().contains("1000"));
     let client = tenure::connect_client(endpoints(1_001), || Ok(tenure::connect_options())).await;
-    assert!(matches!(client, Err(Error::InvalidOption { option: "endpoints", .. })));
+    assert_matches!(client.err(), Some(Error::InvalidOption { option: "endpoints", .. }));
     let session = tenure::SessionBuilder::connect(endpoints(1_000)).patience(crate::common::LIMIT).open().await?;
     Ok(session.close().await?)
 }
@@ -180,10 +181,10 @@ async fn a_mismatch_says_which_name_it_is_about_and_what_to_do() -> TestResult {
     let session = tenure::testing::FakeEtcd::new().session(Duration::from_secs(60)).await?;
     let _permit = session.semaphore("b", 2).acquire().await?;
     let error = session.lock_all(["a", "b", "c"]).await.err().ok_or("it holds")?;
-    assert!(matches!(&error, Error::KindMismatch { name, .. } if name == "b"), "{error:?}");
+    assert_matches!(&error, Error::KindMismatch { name, .. } if name == "b");
     assert!([r#""b""#, "a name of its own"].iter().all(|part| error.to_string().contains(part)), "{error}");
     let error = session.semaphore("b", 3).acquire().await.err().ok_or("it holds")?;
-    assert!(matches!(&error, Error::CapacityMismatch { name, .. } if name == "b"), "{error:?}");
+    assert_matches!(&error, Error::CapacityMismatch { name, .. } if name == "b");
     assert!([r#""b""#, "the same number"].iter().all(|part| error.to_string().contains(part)), "{error}");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Direct hand-over: faster than a commit, and never two holders.
 
+use std::assert_matches;
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -184,7 +185,7 @@ async fn a_socket_that_cannot_be_opened_is_an_error() {
     ] {
         let builder = Session::builder(etcd.client().await.unwrap()).direct(direct);
         let error = builder.open().await.unwrap_err();
-        assert!(matches!(error, Error::InvalidOption { option: "direct", .. }), "{error:?}");
+        assert_matches!(error, Error::InvalidOption { option: "direct", .. });
         assert!(error.to_string().contains(reason), "{error}");
     }
 }

@@ -1,5 +1,6 @@
 //! Writes under a lock succeed while it is held, and are refused after that.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{LONG, TestResult, World, equals, on_etcd, soon, today, waits};
@@ -65,7 +66,7 @@ async fn a_transaction_of_127_operations_passes() -> TestResult {
         assert!(guard.txn(Txn::new().when(conditions).and_then(deletes)).await?.succeeded());
         // One that etcd refuses says so, and costs no hold.
         let error = guard.txn(puts(200)).await.unwrap_err();
-        assert!(matches!(&error, Error::Etcd { message, .. } if message.contains("too many operations")), "{error:?}");
+        assert_matches!(&error, Error::Etcd { message, .. } if message.contains("too many operations"));
         assert!(guard.is_valid());
         guard.unlock().await?;
         Ok(())
@@ -78,9 +79,9 @@ async fn refuses(world: &World, guard: &Guard, loss: Loss) -> TestResult {
     let before = world.revision().await;
     for _ in 0..2 {
         let error = guard.txn(put("work", "late")).await.unwrap_err();
-        assert!(matches!(error, Error::Lost(told) if told == loss), "{error:?}");
+        assert_matches!(error, Error::Lost(told) if told == loss);
         let error = guard.verify().await.unwrap_err();
-        assert!(matches!(error, Error::Lost(told) if told == loss), "{error:?}");
+        assert_matches!(error, Error::Lost(told) if told == loss);
     }
     assert_eq!(value(world, "work").await?, None);
     // A session that lost its lease takes a new one, and its fence, meanwhile.
@@ -281,7 +282,7 @@ async fn a_put_without_a_lease_into_the_own_queue_is_refused() -> TestResult {
     for txn in [put(key, "1"), beside, Txn::new().or_else([TxnOp::txn(put(key, "1"))])] {
         for refused in [guards.txn(txn.clone()).await, guards.guards()[1].txn(txn).await] {
             let error = refused.expect_err("it would block the lock");
-            assert!(matches!(error, Error::InvalidOption { .. }) && error.to_string().contains(key), "{error}");
+            assert_matches!(error, Error::InvalidOption { .. } if error.to_string().contains(key));
         }
     }
     assert_eq!(world.requests().await.txns, before);
@@ -327,7 +328,7 @@ async fn a_hold_does_not_pass_in_memory_after_an_unknown_outcome() -> TestResult
     for name in names {
         let held = session.lock_all(names).await?;
         etcd.freeze();
-        assert!(matches!(held.txn(put("work", "1")).await, Err(Error::Unknown)));
+        assert_matches!(held.txn(put("work", "1")).await, Err(Error::Unknown));
         etcd.resume();
         assert!(!passes_in_memory(&etcd, held, session.mutex(name).enqueue().await?).await?);
     }
@@ -341,7 +342,7 @@ async fn a_key_that_was_put_back_verifies_no_hold() -> TestResult {
     let guard = etcd.session(LONG).await?.mutex("name").lock().await?;
     etcd.delete(guard.key());
     etcd.client().await?.put(guard.key(), "", None).await?;
-    assert!(matches!(guard.verify().await, Err(Error::Lost(Loss::Deleted))));
+    assert_matches!(guard.verify().await, Err(Error::Lost(Loss::Deleted)));
     Ok(())
 }
 

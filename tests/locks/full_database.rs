@@ -1,5 +1,6 @@
 //! While etcd's database is full, holds go on, and whatever ends leaves no key behind.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::proxy::Mode;
@@ -18,8 +19,8 @@ async fn members_and_leaders_wait_out_a_full_database() -> TestResult {
         let space = async |action| world.client().alarm(action, AlarmType::Nospace, None).await;
         space(AlarmAction::Activate).await?;
         let (mut joining, mut proclaiming) = (ByHand::new(group.join("")), ByHand::new(term.proclaim("new")));
-        assert!(matches!(joining.poll_until_quiet().await, Progress::Quiet));
-        assert!(matches!(proclaiming.poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(joining.poll_until_quiet().await, Progress::Quiet);
+        assert_matches!(proclaiming.poll_until_quiet().await, Progress::Quiet);
         space(AlarmAction::Deactivate).await?;
         joining.end().await?.leave().await?;
         proclaiming.end().await?;
@@ -43,7 +44,7 @@ async fn a_registration_is_withdrawn_from_a_full_database() -> TestResult {
         let registration = session.register("service/1", "old").await?;
         detour.link.set(Mode::FreezeAnswers);
         let mut updating = ByHand::new(registration.update("new"));
-        assert!(matches!(updating.poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(updating.poll_until_quiet().await, Progress::Quiet);
         detour.link.reset().await;
         updating.end().await?;
         world.client().alarm(AlarmAction::Activate, AlarmType::Nospace, None).await?;

@@ -1,5 +1,6 @@
 //! What became of a job: its status, the slots that it missed, and the end of its records.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::future::pending;
 use std::time::{Duration, SystemTime};
@@ -214,7 +215,7 @@ async fn a_slot_that_was_interrupted_and_never_tried_again_is_named() -> TestRes
     run_for(&etcd, 1, HOUR, MINUTE, async |_| pending().await).await?;
     sleep(HOUR).await;
     let (_, warnings) = run_for(&etcd, 3, HOUR, MINUTE, async |_| {}).await?;
-    assert!(matches!(&warnings[..], [one] if one.contains("is given up") && one.contains("T03:00")), "{warnings:?}");
+    assert_matches!(&warnings[..], [one] if one.contains("is given up") && one.contains("T03:00"));
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! A session that locks many names at once sends few transactions. No request waits for another, or fails because of
 //! it.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -87,7 +88,7 @@ async fn a_name_without_permission_is_refused_and_fails_no_other() -> TestResult
         let session = session_as(world, "user").await?;
         let mut guards = lock_each(&session, names(20).chain(["theirs".to_owned()])).await;
         let refused = guards.pop();
-        assert!(matches!(refused, Some(Err(Error::Etcd { code: 7, .. }))), "{refused:?}");
+        assert_matches!(refused, Some(Err(Error::Etcd { code: 7, .. })));
         unlock_each(guards).await?;
         session.close().await?;
         disable_auth(world).await
@@ -242,7 +243,7 @@ async fn free_names_are_locked_although_one_transaction_cannot_do_it() -> TestRe
         }
         let _permit = theirs.semaphore("ours/001", 2).acquire().await?;
         let refused = ours.try_lock_all(names(4)).await.if_free();
-        assert!(matches!(refused, Err(Error::KindMismatch { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::KindMismatch { .. }));
         Ok(())
     })
     .await

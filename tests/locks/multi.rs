@@ -1,5 +1,6 @@
 //! Several locks at once: all or none, without deadlock.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -152,8 +153,8 @@ async fn the_loss_of_one_is_the_loss_of_all() -> TestResult {
 
         world.client().delete(guards.guards()[1].key(), None).await?;
         // Before the event arrives, etcd knows.
-        assert!(matches!(guards.txn(put("too late")).await, Err(Error::Lost(Loss::Deleted))));
-        assert!(matches!(guards.verify().await, Err(Error::Lost(Loss::Deleted))));
+        assert_matches!(guards.txn(put("too late")).await, Err(Error::Lost(Loss::Deleted)));
+        assert_matches!(guards.verify().await, Err(Error::Lost(Loss::Deleted)));
         assert_eq!(soon("`lost` fires", guards.lost()).await, Loss::Deleted);
         assert_eq!(soon("`run` ends", running).await?, Err(Loss::Deleted));
         assert!(dropped.load(Ordering::SeqCst), "`run` has not dropped its work");
@@ -166,7 +167,7 @@ async fn the_loss_of_one_is_the_loss_of_all() -> TestResult {
 
         // The others are given back all the same.
         let guards = Arc::into_inner(guards).expect("its work is dropped");
-        assert!(matches!(guards.unlock().await, Err(Error::Lost(Loss::Deleted))));
+        assert_matches!(guards.unlock().await, Err(Error::Lost(Loss::Deleted)));
         for name in ["a/", "b/", "c/"] {
             assert!(world.keys(name).await.is_empty(), "{name}");
         }
@@ -192,7 +193,7 @@ async fn a_transaction_is_applied_only_while_all_of_them_stand() -> TestResult {
             assert!(!reply.succeeded(), "its own conditions decide on its branch");
             assert_eq!(written(world).await.as_deref(), Some("absent"));
             world.client().delete(guards.guards()[lost].key(), None).await?;
-            assert!(matches!(guards.txn(put("late")).await, Err(Error::Lost(Loss::Deleted))));
+            assert_matches!(guards.txn(put("late")).await, Err(Error::Lost(Loss::Deleted)));
             assert_eq!(written(world).await.as_deref(), Some("absent"));
             drop(guards);
             for name in ["a/", "b/", "c/"] {
@@ -217,7 +218,7 @@ async fn a_transaction_may_be_as_long_as_is_said() -> TestResult {
         };
         assert!(guards.txn(Txn::new().when(absent(123)).and_then(puts(123))).await?.succeeded());
         let too_long = guards.txn(Txn::new().and_then(puts(124))).await;
-        assert!(matches!(too_long, Err(Error::Etcd { code: 3, .. })), "{too_long:?}");
+        assert_matches!(too_long, Err(Error::Etcd { code: 3, .. }));
         guards.unlock().await?;
         for n in 0..123 {
             world.client().delete(format!("n{n}"), None).await?;
@@ -244,7 +245,7 @@ async fn one_that_is_lost_while_another_is_waited_for_is_locked_anew() -> TestRe
         for name in ["a/", "aa/"] {
             world.client().delete(world.keys(name).await.remove(0), None).await?;
         }
-        assert!(matches!(soon("it fails", trying).await?, Err(Error::Lost(Loss::Deleted))));
+        assert_matches!(soon("it fails", trying).await?, Err(Error::Lost(Loss::Deleted)));
         until("it begins again", async || {
             let (first, last) = (other.mutex("a").queue().await.unwrap(), other.mutex("b").queue().await.unwrap());
             first.len() == 1 && first != before && last.len() == 2
@@ -284,12 +285,12 @@ async fn names_that_cannot_be_are_refused_before_anything_is_sent() -> TestResul
         let session = world.session().await?;
         let before = world.settled_requests(1.0).await;
         for names in [["a", "~c"], ["", "a"]] {
-            assert!(matches!(session.lock_all(names).await, Err(Error::InvalidName { .. })));
-            assert!(matches!(session.try_lock_all(names).await, Err(Error::InvalidName { .. })));
-            assert!(matches!(session.try_lock_all_for(names, LONG).await, Err(Error::InvalidName { .. })));
+            assert_matches!(session.lock_all(names).await, Err(Error::InvalidName { .. }));
+            assert_matches!(session.try_lock_all(names).await, Err(Error::InvalidName { .. }));
+            assert_matches!(session.try_lock_all_for(names, LONG).await, Err(Error::InvalidName { .. }));
         }
         let none = session.lock_all([""; 0]).await;
-        assert!(matches!(none, Err(Error::InvalidOption { option: "names", .. })), "{none:?}");
+        assert_matches!(none, Err(Error::InvalidOption { option: "names", .. }));
         assert_eq!(world.requests().await, before);
         Ok(())
     })
@@ -353,7 +354,7 @@ async fn closing_the_session_ends_all_of_them() -> TestResult {
         session.close().await?;
         assert!(dropped.load(Ordering::SeqCst));
         assert_eq!(running.await?, Err(Loss::Closed));
-        assert!(matches!(waiting.await?, Err(Error::Closed)));
+        assert_matches!(waiting.await?, Err(Error::Closed));
         assert_eq!(guards.lost().await, Loss::Closed);
         assert!(world.keys("").await.is_empty());
         Ok(())

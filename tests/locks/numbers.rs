@@ -1,5 +1,6 @@
 //! No two holders have the same number. The chaos test adds processes that are killed and frozen.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -146,7 +147,7 @@ async fn a_limit_is_kept_and_a_wait_survives_an_outage() -> TestResult {
     let earlier = taking(&pool);
     sleep(SECOND).await;
     etcd.freeze();
-    assert!(matches!(pool.try_take_for(3 * SECOND).await, Err(Error::Unknown)));
+    assert_matches!(pool.try_take_for(3 * SECOND).await, Err(Error::Unknown));
     assert_eq!(begun.elapsed().as_secs(), 7);
 
     let later = taking(&session.numbers("other", 1));
@@ -158,7 +159,7 @@ async fn a_limit_is_kept_and_a_wait_survives_an_outage() -> TestResult {
     let last = taking(&pool);
     sleep(SECOND).await;
     session.close().await?;
-    assert!(matches!(soon("it ends", last).await?, Err(Error::Closed)));
+    assert_matches!(soon("it ends", last).await?, Err(Error::Closed));
     Ok(())
 }
 
@@ -166,8 +167,8 @@ async fn a_limit_is_kept_and_a_wait_survives_an_outage() -> TestResult {
 async fn a_call_that_is_refused_or_dropped_leaves_nothing() -> TestResult {
     on_etcd(async |world: &World| {
         let session = world.session().await?;
-        assert!(matches!(session.numbers("id", 0).take().await, Err(Error::InvalidOption { option: "numbers", .. })));
-        assert!(matches!(session.numbers("", 1).take().await, Err(Error::InvalidName { .. })));
+        assert_matches!(session.numbers("id", 0).take().await, Err(Error::InvalidOption { option: "numbers", .. }));
+        assert_matches!(session.numbers("", 1).take().await, Err(Error::InvalidName { .. }));
         session.numbers("id", u32::MAX).with(async |_| ()).await?;
 
         let pool = session.numbers("id", 1);

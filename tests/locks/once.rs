@@ -1,5 +1,6 @@
 //! A job runs once for each slot, whichever replica comes first, and whatever becomes of that.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -150,7 +151,7 @@ async fn a_run_that_lost_its_lock_is_not_recorded() -> TestResult {
         world.client().delete(slot.key(), None).await?;
         assert_eq!(soon("it is free", two.run("1", || async {})).await?, Some(()));
         let recorded = slot.done().await;
-        assert!(matches!(recorded, Err(Error::Lost(_))), "{recorded:?}");
+        assert_matches!(recorded, Err(Error::Lost(_)));
 
         // With the guard the work writes fenced.
         let slot = one.claim("2").await?.expect("nobody ran it");
@@ -172,7 +173,7 @@ async fn slots_of_different_jobs_never_meet() -> TestResult {
             assert_eq!(run(session.once(job), slot).await?, None, "{job} {slot}");
         }
         let empty = run(session.once("a"), "").await;
-        assert!(matches!(empty, Err(Error::InvalidOption { option: "slot", .. })), "{empty:?}");
+        assert_matches!(empty, Err(Error::InvalidOption { option: "slot", .. }));
         forget(world, 6).await
     })
     .await
@@ -285,7 +286,7 @@ async fn a_slot_without_a_date_and_without_keep_is_refused_before_any_request() 
                 job.try_run(slot, async || Ok::<_, Error>(())).now_or_never().map(Result::err),
             ] {
                 let error = returned.flatten().ok_or("it is not refused at once")?;
-                assert!(matches!(error, Error::InvalidOption { option: "slot", .. }), "{error:?}");
+                assert_matches!(error, Error::InvalidOption { option: "slot", .. });
                 for part in [slot, "`keep`", "7 days", "years", "half the period"] {
                     assert!(error.to_string().contains(part), "{error}");
                 }

@@ -1,5 +1,6 @@
 //! An owner can lock again what it holds. Others wait for its last guard.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -99,7 +100,7 @@ async fn a_lost_hold_is_not_handed_out_again() -> TestResult {
             assert_eq!(soon("it is lost", first.lost()).await, loss);
             let fresh = soon("it queues again", owner.lock()).await?;
             assert!(fresh.token() > first.token() && !first.is_valid() && !second.is_valid());
-            assert!(matches!(first.unlock().await, Err(Error::Lost(reason)) if reason == loss));
+            assert_matches!(first.unlock().await, Err(Error::Lost(reason)) if reason == loss);
             let again = owner.lock().await?;
             drop(second);
             assert!(fresh.is_valid(), "an old guard has released a new hold");
@@ -177,16 +178,16 @@ async fn an_owner_hears_why_it_cannot_be_granted() -> TestResult {
         let (session, other) = (world.session().await?, world.session().await?);
         let permit = other.semaphore("permits", 2).acquire().await?;
         let refused = session.mutex("permits").reentrant().lock().await;
-        assert!(matches!(refused, Err(Error::KindMismatch { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::KindMismatch { .. }));
         permit.unlock().await?;
         let mut owner = session.mutex("~reserved").reentrant();
-        assert!(matches!(owner.lock().await, Err(Error::InvalidName { .. })));
-        assert!(matches!(owner.try_lock().await, Err(Error::InvalidName { .. })));
+        assert_matches!(owner.lock().await, Err(Error::InvalidName { .. }));
+        assert_matches!(owner.try_lock().await, Err(Error::InvalidName { .. }));
 
         let mut owner = self::owner(&session);
         let _guard = owner.lock().await?;
         session.close().await?;
-        assert!(matches!(owner.lock().await, Err(Error::Closed)));
+        assert_matches!(owner.lock().await, Err(Error::Closed));
         Ok(())
     })
     .await

@@ -3,6 +3,7 @@
 //! Some have their tests elsewhere: a waiter whose lease is revoked (etcd #19597) and a held key that is deleted (tidb
 //! #54689) in `loss.rs`, and compaction during a wait (etcd #9715) in `outage.rs`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::{ByHand, Drops, IfFree as _, LONG, Progress, TestResult, World, equals, on, on_etcd, soon, until};
@@ -70,7 +71,7 @@ async fn a_waiter_of_a_read_write_lock_whose_lease_is_revoked_does_not_hold() ->
             held.unlock().await?;
             let writing = soon("the next holds", writer.granted()).await?;
             let granted = ByHand::new(ticket.granted()).poll_until_quiet().await;
-            assert!(matches!(granted, Progress::Quiet), "granted to {waits_to} beside a writer");
+            assert_matches!(granted, Progress::Quiet, "granted to {waits_to} beside a writer");
             writing.verify().await?;
             writing.unlock().await?;
             let guard = soon("it holds", ticket.granted()).await?;
@@ -284,7 +285,7 @@ async fn an_observer_never_goes_back_and_misses_no_vacancy() -> TestResult {
             .collect();
         assert_eq!(tokens_seen, tokens);
         for pair in observed[1..].chunks(2) {
-            assert!(matches!(pair[0], Observation::Leader(_)), "{observed:?}");
+            assert_matches!(pair[0], Observation::Leader(_), "{observed:?}");
             expected.push(pair[0].clone());
             expected.push(Observation::Vacant);
         }

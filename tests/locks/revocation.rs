@@ -1,5 +1,6 @@
 //! Holders that are asked to release, and holds that are ended by force.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::common::etcdctl::Etcdctl;
@@ -14,7 +15,7 @@ async fn named(world: &World, identity: &str) -> TestResult<Session> {
 
 /// It is not asked, although everything that etcd has to say to it has been said.
 async fn is_not_asked(requested: RevocationRequested) {
-    assert!(matches!(ByHand::new(requested).poll_until_quiet().await, Progress::Quiet), "asked");
+    assert_matches!(ByHand::new(requested).poll_until_quiet().await, Progress::Quiet, "asked");
 }
 
 async fn is_asked(guard: &Guard, by: &str, reason: &str) {
@@ -120,7 +121,7 @@ async fn where_nobody_holds_nothing_is_written() -> TestResult {
         assert!(session.mutex("name").request_revocation("nobody").await?.is_empty());
         assert!(session.election("name").request_revocation("nobody").await?.is_empty());
         let refused = session.mutex("~name").request_revocation("nobody").await;
-        assert!(matches!(refused, Err(Error::InvalidName { .. })), "{refused:?}");
+        assert_matches!(refused, Err(Error::InvalidName { .. }));
         assert_eq!(world.revision().await, before);
         world.client().delete("name/nested/key", None).await?;
         Ok(())
@@ -169,7 +170,7 @@ async fn a_request_goes_with_whoever_asked() -> TestResult {
         nothing_is_asked(world).await;
         is_not_asked(guard.revocation_requested()).await;
         let refused = asking.mutex("name").request_revocation("late").await;
-        assert!(matches!(refused, Err(Error::Closed)), "{refused:?}");
+        assert_matches!(refused, Err(Error::Closed));
         guard.unlock().await?;
         Ok(())
     })
@@ -260,15 +261,15 @@ async fn a_hold_that_ends_first_is_never_asked_and_watches_no_more() -> TestResu
         equals("watches", 3.0, async || world.watches().await).await;
         let requested = guard.revocation_requested();
         let (dropped, mut waiting) = (ByHand::new(requested.clone()), ByHand::new(requested.clone()));
-        assert!(matches!(waiting.poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(waiting.poll_until_quiet().await, Progress::Quiet);
         equals("watches", 4.0, async || world.watches().await).await;
         drop(dropped);
         guard.unlock().await?;
-        assert!(matches!(waiting.poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(waiting.poll_until_quiet().await, Progress::Quiet);
         equals("watches", 2.0, async || world.watches().await).await;
         let guard = session.mutex("name").lock().await?;
         operator.mutex("name").request_revocation("the next").await?;
-        assert!(matches!(waiting.poll(1, Drops::AtOnce).await, Progress::Polled | Progress::Quiet));
+        assert_matches!(waiting.poll(1, Drops::AtOnce).await, Progress::Polled | Progress::Quiet);
         is_not_asked(requested).await;
         guard.unlock().await?;
         Ok(())
@@ -426,13 +427,13 @@ async fn a_request_of_a_lost_lease_does_not_replace_a_later_one() -> TestResult 
     let (mutex, lease, before) = (operator.mutex("name"), operator.lease_id(), etcd.revision());
     let mut first = ByHand::new(mutex.request_revocation("first"));
     while etcd.revision() == before {
-        assert!(matches!(first.poll(1, Drops::AtOnce).await, Progress::Polled));
+        assert_matches!(first.poll(1, Drops::AtOnce).await, Progress::Polled);
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     etcd.expire(lease);
     until("it has a new lease", async || operator.lease_id() != lease).await;
     mutex.request_revocation("second").await?;
-    assert!(matches!(first.end().await, Err(Error::Lost(_))));
+    assert_matches!(first.end().await, Err(Error::Lost(_)));
     assert_eq!(soon("it is asked", guard.revocation_requested()).await.reason(), "second");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Many readers or one writer, in the order of the queue.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -359,7 +360,7 @@ async fn a_name_that_cannot_be_one_is_refused_before_anything_is_sent() -> TestR
     on_etcd(async |world: &World| {
         let lock = world.session().await?.rwlock("~b");
         let before = world.settled_requests(1.0).await;
-        let refused = |error: Option<Error>| assert!(matches!(error, Some(Error::InvalidName { .. })), "{error:?}");
+        let refused = |error: Option<Error>| assert_matches!(error, Some(Error::InvalidName { .. }));
         refused(lock.read().await.err());
         refused(lock.write().await.err());
         refused(lock.try_read().await.err());
@@ -396,7 +397,7 @@ async fn a_reader_is_told_of_its_loss_and_the_writer_behind_it_holds() -> TestRe
             for guard in [waited, at_once] {
                 assert_eq!(soon("`lost` fires", guard.lost()).await, expected);
                 assert!(!guard.is_valid());
-                assert!(matches!(guard.unlock().await, Err(Error::Lost(loss)) if loss == expected));
+                assert_matches!(guard.unlock().await, Err(Error::Lost(loss)) if loss == expected);
             }
             holds(&mut writer).await?.unlock().await?;
         }

@@ -1,5 +1,6 @@
 //! Each slot of a schedule runs in one replica. `src/once/schedule/tests.rs` has clocks that differ and jump.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -179,16 +180,16 @@ async fn bad_input_and_a_closed_session_are_errors_at_once() -> TestResult {
     let session = etcd.session(HOUR).await?;
     let job = session.once("report");
     for period in [Duration::ZERO, Duration::MAX] {
-        assert!(matches!(job.claim_every(period), Err(Error::InvalidOption { option: "period", .. })));
+        assert_matches!(job.claim_every(period), Err(Error::InvalidOption { option: "period", .. }));
     }
-    assert!(matches!(job.claim_at(std::iter::repeat(UNIX_EPOCH)), Err(Error::InvalidOption { option: "times", .. })));
-    assert!(matches!(session.once("").claim_every(HOUR), Err(Error::InvalidName { .. })));
+    assert_matches!(job.claim_at(std::iter::repeat(UNIX_EPOCH)), Err(Error::InvalidOption { option: "times", .. }));
+    assert_matches!(session.once("").claim_every(HOUR), Err(Error::InvalidName { .. }));
     assert!(job.claim_at([UNIX_EPOCH - HOUR])?.next().await?.is_none());
     session.close().await?;
     let (times, name) = ((1..).map(|hours| SystemTime::now() + hours * HOUR), String::from("owned"));
     let waiting =
         tokio::spawn(async move { job.at(times, CancellationToken::new(), async move |_| Err(name.clone())).await });
-    assert!(matches!(soon("it ends", waiting).await?, Err(Error::Closed)));
+    assert_matches!(soon("it ends", waiting).await?, Err(Error::Closed));
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Never more holders than permits, in the order of the queue.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -345,7 +346,7 @@ async fn each_of_many_that_wait_together_is_turned_away() -> TestResult {
         world.client().lease_revoke(lease).await?;
         for mut ticket in tickets {
             let error = soon("it is turned away", ticket.granted()).await.unwrap_err();
-            assert!(matches!(error, Error::KindMismatch { .. }), "{error:?}");
+            assert_matches!(error, Error::KindMismatch { .. });
         }
         guard.unlock().await?;
         Ok(())
@@ -427,9 +428,9 @@ async fn what_cannot_be_is_refused_before_anything_is_sent() -> TestResult {
         refused(none.try_acquire_for(LONG).await.err(), "permits");
         refused(none.enqueue().await.err(), "permits");
         let unnamed = session.semaphore("", 4);
-        assert!(matches!(unnamed.acquire().await, Err(Error::InvalidName { .. })));
-        assert!(matches!(unnamed.try_acquire().await, Err(Error::InvalidName { .. })));
-        assert!(matches!(unnamed.queue().await, Err(Error::InvalidName { .. })));
+        assert_matches!(unnamed.acquire().await, Err(Error::InvalidName { .. }));
+        assert_matches!(unnamed.try_acquire().await, Err(Error::InvalidName { .. }));
+        assert_matches!(unnamed.queue().await, Err(Error::InvalidName { .. }));
         assert_eq!(world.requests().await, before);
         // The most that there can be is as good as any.
         session.semaphore("name", u32::MAX).acquire_many(u32::MAX).await?.unlock().await?;
@@ -455,7 +456,7 @@ async fn a_holder_is_told_of_its_loss_and_the_next_holds() -> TestResult {
             }
             assert_eq!(soon("`lost` fires", lost.lost()).await, expected);
             assert!(!lost.is_valid());
-            assert!(matches!(lost.unlock().await, Err(Error::Lost(loss)) if loss == expected));
+            assert_matches!(lost.unlock().await, Err(Error::Lost(loss)) if loss == expected);
             let next = holds(&mut next).await?;
             next.verify().await?;
             assert!(stays.is_valid());

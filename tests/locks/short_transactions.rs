@@ -1,5 +1,7 @@
 //! The crate's own requests fit into what etcd's `--max-txn-ops` allows.
 
+use std::assert_matches;
+
 use crate::common::{LONG, TestResult, World, on, on_etcd, soon, today};
 use tenure::testing::Etcd;
 use tenure::{Error, Loss, Viewer};
@@ -15,7 +17,7 @@ async fn verifies(world: &World, locks: usize) -> TestResult {
     let guards = session.lock_all((0..locks).map(|n| format!("name/{n}"))).await?;
     guards.verify().await?;
     world.client().delete(guards.guards()[locks - 1].key(), None).await?;
-    assert!(matches!(guards.verify().await, Err(Error::Lost(Loss::Deleted))));
+    assert_matches!(guards.verify().await, Err(Error::Lost(Loss::Deleted)));
     Ok(())
 }
 

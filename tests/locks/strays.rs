@@ -1,6 +1,7 @@
 //! A key directly below a name stands in its queue, whoever has written it. Tries name such a key if it never expires,
 //! and a session writes none into its own queues.
 
+use std::assert_matches;
 use std::fmt::Debug;
 use std::future::pending;
 use std::time::Duration;
@@ -17,22 +18,22 @@ const SHORT: Duration = Duration::from_millis(50);
 
 #[track_caller]
 fn is_blocked<T: Debug>(tried: Result<T>, by: &str) {
-    assert!(matches!(&tried, Err(Error::KeyTaken { key, lease: 0, .. }) if key == by), "{tried:?}");
+    assert_matches!(&tried, Err(Error::KeyTaken { key, lease: 0, .. }) if key == by);
 }
 
 #[track_caller]
 fn is_not_free<T: Debug>(tried: Result<T>) {
-    assert!(matches!(&tried, Err(Error::NotFree { .. })), "{tried:?}");
+    assert_matches!(&tried, Err(Error::NotFree { .. }));
 }
 
 #[track_caller]
 fn is_refused<T: Debug>(sent: Result<T>) {
-    assert!(matches!(&sent, Err(Error::InvalidOption { option: "txn", .. })), "{sent:?}");
+    assert_matches!(&sent, Err(Error::InvalidOption { option: "txn", .. }));
 }
 
 #[track_caller]
 fn is_invalid<T: Debug>(registered: Result<T>) {
-    assert!(matches!(&registered, Err(Error::InvalidName { .. })), "{registered:?}");
+    assert_matches!(&registered, Err(Error::InvalidName { .. }));
 }
 
 fn put(key: &str, options: PutOptions) -> Txn {

@@ -2,6 +2,7 @@
 //!
 //! Spans and metrics are collected on the thread of the test, which runs everything.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -158,7 +159,7 @@ async fn a_wait_behind_a_key_without_a_lease_is_warned_of_once() -> TestResult {
         common::holds(&mut ticket).await?.unlock().await?;
         let warned = seen.warnings();
         let told = "waits for name/stray, which has no lease and will not expire";
-        assert!(matches!(&*warned, [warning] if warning.contains(told)), "{warned:?}");
+        assert_matches!(&*warned, [warning] if warning.contains(told));
         Ok(session.close().await?)
     })
     .await
@@ -181,11 +182,11 @@ async fn a_candidate_is_warned_of_keys_without_a_lease_only() -> TestResult {
         let (leased, stray) = (session.election("leased"), session.election("stray"));
         let (mut one, mut other) = (leased.enqueue("here").await?, stray.enqueue("here").await?);
         for ticket in [&mut one, &mut other] {
-            assert!(matches!(ByHand::new(ticket.granted()).poll_until_quiet().await, Progress::Quiet), "it leads");
+            assert_matches!(ByHand::new(ticket.granted()).poll_until_quiet().await, Progress::Quiet, "it leads");
         }
         let warned = seen.warnings();
         let told = "waits for stray/by-hand, which has no lease and will not expire";
-        assert!(matches!(&*warned, [warning] if warning.contains(told)), "{warned:?}");
+        assert_matches!(&*warned, [warning] if warning.contains(told));
         drop((one, other));
         session.close().await?;
     }

@@ -1,6 +1,7 @@
 //! A try gets the lock now or not at all. A failed try writes nothing, so trying in a loop costs etcd no commit, and
 //! nobody sees it in the queue.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -139,8 +140,8 @@ async fn a_try_that_is_not_answered_is_an_error_within_its_time_limit() -> TestR
         let begun = Instant::now();
         let (mutex, other) = (session.mutex("a"), session.mutex("b"));
         let (now, soon) = tokio::join!(mutex.try_lock(), other.try_lock_for(Duration::ZERO));
-        assert!(matches!(now, Err(Error::Unknown)), "{now:?}");
-        assert!(matches!(soon, Err(Error::Unknown)), "{soon:?}");
+        assert_matches!(now, Err(Error::Unknown));
+        assert_matches!(soon, Err(Error::Unknown));
         assert!(begun.elapsed() < Duration::from_secs(6), "it took {:?}", begun.elapsed());
         world.etcd.resume(0)?;
         for name in ["a/", "b/"] {

@@ -1,5 +1,7 @@
 //! Looking at locks and elections without a session.
 
+use std::assert_matches;
+
 use crate::common::{ByHand, LONG, Progress, TestResult, World, on_etcd, soon};
 use tenure::etcd_client::{Client, Permission, PermissionType};
 use tenure::{Error, Kind, Observation, Session, Viewer, connect_options};
@@ -46,8 +48,8 @@ async fn a_viewer_sees_what_a_session_sees_and_writes_nothing() -> TestResult {
         term.resign().await?;
         is(soon("the next one", seen.next()).await, b"there");
         soon("it leads", next.granted()).await?.resign().await?;
-        assert!(matches!(soon("nobody", seen.next()).await, Some(Ok(Observation::Vacant))));
-        assert!(matches!(ByHand::new(seen.next()).poll_until_quiet().await, Progress::Quiet));
+        assert_matches!(soon("nobody", seen.next()).await, Some(Ok(Observation::Vacant)));
+        assert_matches!(ByHand::new(seen.next()).poll_until_quiet().await, Progress::Quiet);
         drop((waiting, permits, member));
         session.close().await?;
         Ok(())
@@ -60,9 +62,9 @@ async fn a_name_and_a_namespace_are_checked_as_by_a_session() -> TestResult {
     on_etcd(async |world: &World| {
         let viewer = Viewer::new(world.client());
         let name = viewer.leader("~session").await;
-        assert!(matches!(name, Err(Error::InvalidName { .. })), "{name:?}");
+        assert_matches!(name, Err(Error::InvalidName { .. }));
         let namespace = viewer.namespace("prod").queue("a").await;
-        assert!(matches!(namespace, Err(Error::InvalidOption { option: "namespace", .. })), "{namespace:?}");
+        assert_matches!(namespace, Err(Error::InvalidOption { option: "namespace", .. }));
         Ok(())
     })
     .await
@@ -96,11 +98,11 @@ async fn a_role_that_may_only_read_is_enough() -> TestResult {
         drop(seen);
         log_in("root").await?.auth_disable().await?;
 
-        assert!(matches!(denied, Err(Error::Etcd { .. })), "{denied:?}");
+        assert_matches!(denied, Err(Error::Etcd { .. }));
         assert_eq!(leader?.expect("there is one").value(), b"here");
         let tail = term.key().rsplit('/').next().expect("a key has parts");
         assert_eq!(candidates?[0].identity(), tail, "who it is stands where the role may not read");
-        assert!(matches!(observed, Some(Ok(Observation::Leader(_)))), "{observed:?}");
+        assert_matches!(observed, Some(Ok(Observation::Leader(_))));
         term.resign().await?;
         Ok(())
     })

@@ -1,5 +1,6 @@
 //! Work under a lock that cannot run without it: `with` and its kin, for every kind of lock.
 
+use std::assert_matches;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -118,7 +119,7 @@ async fn work_is_dropped_when_the_hold_is_lost() -> TestResult {
         let holder = mutex.queue().await?.remove(0);
         world.client().delete(holder.key(), None).await?;
         let ended = soon("it ends", working).await?;
-        assert!(matches!(ended, Err(Error::Lost(Loss::Deleted))), "{ended:?}");
+        assert_matches!(ended, Err(Error::Lost(Loss::Deleted)));
         assert!(dropped.load(Ordering::SeqCst));
         Ok(())
     })

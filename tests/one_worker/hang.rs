@@ -1,5 +1,6 @@
 //! Only a hold keeps the lease of a runtime whose worker hangs.
 
+use std::assert_matches;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -116,7 +117,7 @@ async fn each_kind_of_hold_keeps_the_lease_until_it_has_ended() -> TestResult {
         assert_eq!(warnings(session), 1);
     }
     let tried = sessions[0].mutex("other").try_lock().await;
-    assert!(matches!(tried, Err(Error::Etcd { .. })), "{tried:?}");
+    assert_matches!(tried, Err(Error::Etcd { .. }));
     Ok(())
 }
 

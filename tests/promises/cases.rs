@@ -1,5 +1,6 @@
 //! Promises that only one call makes, or that need more than one replica.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::future::pending;
 use std::sync::Arc;
@@ -106,7 +107,7 @@ async fn the_oldest_member_decides_the_number_of_partitions() -> TestResult {
 
     let right = start(&etcd.session(TTL).await?, "b", 4);
     let refused = start(&etcd.session(TTL).await?, "x", 8).await?;
-    assert!(matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 8, .. })));
+    assert_matches!(refused, Err(Error::CapacityMismatch { stored: 4, asked: 8, .. }));
     are_held(observer, "aabb").await;
     assert!(!right.is_finished());
     Ok(())
@@ -120,7 +121,7 @@ async fn step_down_fails_unless_etcd_confirms() -> TestResult {
     until("it leads", async || election.term().is_some()).await;
     etcd.kill();
     let stepped_down = soon("it returns", election.step_down()).await;
-    assert!(matches!(stepped_down, Err(Error::Lost(Loss::Expired))), "{stepped_down:?}");
+    assert_matches!(stepped_down, Err(Error::Lost(Loss::Expired)));
     Ok(())
 }
 
@@ -158,7 +159,7 @@ async fn a_replica_never_follows_itself() -> TestResult {
     sleep(SECOND).await;
     assert!(timeout(SECOND, &mut running).await.is_err());
     assert!(!watching.is_finished());
-    assert!(matches!(election.role().get(), Role::Leading(_)));
+    assert_matches!(election.role().get(), Role::Leading(_));
     Ok(())
 }
 
@@ -174,7 +175,7 @@ async fn several_locks_that_come_too_late_are_not_blamed_on_etcd() -> TestResult
     };
     let (locked, released) = tokio::join!(ours.try_lock_all_for(&names, SECOND), release);
     released?;
-    assert!(matches!(locked, Err(Error::NotFree { name, .. }) if name == names[0]));
+    assert_matches!(locked, Err(Error::NotFree { name, .. }) if name == names[0]);
 
     // All are free, so `NotFree` would be false.
     sleep(SECOND).await;

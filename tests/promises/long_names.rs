@@ -1,5 +1,6 @@
 //! The rows for long names. A name can come from a request, so its refusal must cost nothing else.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -127,12 +128,12 @@ async fn the_longest_slots_are_recorded(session: &Session, namespace: &str) -> T
 async fn the_longest_names_are_watched(session: &Session) -> TestResult {
     let election = session.election("e".repeat(LIMIT));
     let mut seen = election.observe().await?;
-    assert!(matches!(soon("a vacancy", seen.next()).await, Some(Ok(Observation::Vacant))));
+    assert_matches!(soon("a vacancy", seen.next()).await, Some(Ok(Observation::Vacant)));
     let mut tickets = Vec::new();
     for _ in 0..70 {
         tickets.push(election.enqueue("").await?);
     }
-    assert!(matches!(soon("a leader", seen.next()).await, Some(Ok(Observation::Leader(_)))));
+    assert_matches!(soon("a leader", seen.next()).await, Some(Ok(Observation::Leader(_))));
     let mut last = election.enqueue("").await?;
     drop(tickets);
     soon("its turn", last.granted()).await?.resign().await?;

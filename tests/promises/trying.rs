@@ -1,5 +1,6 @@
 //! The rows for tries: `NotFree` means that somebody else was in the way, and another error that etcd did not say.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tenure::Error;
@@ -31,7 +32,7 @@ fn a_try_fails_with_the_name_if_another_replica_holds() {
         let _holding = rival.start();
         sleep(SECOND).await;
         let error = answer(&stage).await.expect_err("the lock is not free");
-        assert!(matches!(&error, Error::NotFree { name, .. } if *name == stage.caller.name), "{error:?}");
+        assert_matches!(&error, Error::NotFree { name, .. } if *name == stage.caller.name);
         assert_eq!(error.to_string(), format!("the lock {:?} is not free", stage.caller.name));
         assert!(!error.is_transient());
     });
@@ -46,7 +47,7 @@ fn a_try_fails_with_the_key_if_one_without_a_lease_is_in_the_way() {
             let stray = format!("{}/data", stage.caller.name);
             stage.client.clone().put(stray.as_str(), "", None).await.unwrap();
             let error = answer(&stage).await.expect_err("the lock is blocked");
-            assert!(matches!(&error, Error::KeyTaken { key, lease: 0, .. } if *key == stray), "{error:?}");
+            assert_matches!(&error, Error::KeyTaken { key, lease: 0, .. } if *key == stray);
         }
     });
 }
@@ -71,6 +72,6 @@ fn a_try_fails_if_etcd_does_not_answer() {
         let stage = Stage::new(call, IMPATIENT).await;
         stage.fake().freeze();
         let returned = stage.within(TTL, "it returns", stage.start()).await.unwrap();
-        assert!(matches!(returned, Err(Error::Unknown | Error::Etcd { .. })), "{returned:?}");
+        assert_matches!(returned, Err(Error::Unknown | Error::Etcd { .. }));
     });
 }

@@ -1,5 +1,6 @@
 //! The rows for all calls: they return, they keep their limits, and they take any argument.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use tenure::Error;
@@ -123,7 +124,7 @@ fn a_call_fails_at_its_limit_if_etcd_stays_away() {
         stage.fake().kill();
         let begun = Instant::now();
         let returned = stage.within(USUAL.limit + 2 * ROUND_TRIP, "it returns", stage.start()).await.unwrap();
-        assert!(matches!(returned, Err(Error::Unknown | Error::Etcd { .. })), "{returned:?}");
+        assert_matches!(returned, Err(Error::Unknown | Error::Etcd { .. }));
         assert!(begun.elapsed() >= USUAL.limit);
     });
 }
@@ -145,7 +146,7 @@ fn the_wait_for_an_answer_counts_towards_the_limit() {
         sleep(LIMIT - SECOND).await;
         stage.fake().resume();
         let returned = stage.within(SECOND + ROUND_TRIP, "it returns", running).await.unwrap();
-        assert!(matches!(returned, Err(Error::NotFree { .. })), "{returned:?}");
+        assert_matches!(returned, Err(Error::NotFree { .. }));
         assert!(begun.elapsed() >= LIMIT);
     });
 }

@@ -1,5 +1,6 @@
 //! The rows for calls that run work under a hold.
 
+use std::assert_matches;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
@@ -92,7 +93,7 @@ async fn loses_its_key(stage: Stage, order: Order) {
         stage.run(1).await;
     } else {
         let returned = soon("it returns", running).await.unwrap();
-        assert!(matches!(returned, Err(Error::Lost(Loss::Deleted))), "{returned:?}");
+        assert_matches!(returned, Err(Error::Lost(Loss::Deleted)));
     }
 }
 
@@ -293,7 +294,7 @@ fn a_panic_releases_the_hold_and_ends_only_the_work() {
             }
             Kind::TryLeader => {
                 let returned = soon("it returns", running).await.unwrap();
-                assert!(matches!(&returned, Err(Error::Panicked { message, .. }) if message == OUTPUT), "{returned:?}");
+                assert_matches!(&returned, Err(Error::Panicked { message, .. }) if message == OUTPUT);
             }
             _ => {
                 let panic = soon("it panics", running).await.unwrap_err().into_panic();
@@ -329,7 +330,7 @@ fn finished_work_fails_if_etcd_says_that_its_hold_had_ended() {
         assert!(stage.fake().delete(stage.keys().await.remove(0)));
         stage.order(Order::Return);
         let returned = soon("it returns", running).await.unwrap();
-        assert!(matches!(returned, Err(Error::Lost(Loss::Deleted))), "{returned:?}");
+        assert_matches!(returned, Err(Error::Lost(Loss::Deleted)));
     });
 }
 

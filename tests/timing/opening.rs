@@ -1,5 +1,6 @@
 //! For how long a session and the command try to reach an etcd that is down.
 
+use std::assert_matches;
 use std::future::ready;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::pin;
@@ -35,7 +36,7 @@ async fn an_impatient_opening_fails_within_two_seconds() -> TestResult {
     world.etcd.kill(0)?;
     let begun = Instant::now();
     let impatient = world.builder().patience(Duration::ZERO).open().await;
-    assert!(matches!(impatient, Err(Error::Etcd { .. })), "{impatient:?}");
+    assert_matches!(impatient, Err(Error::Etcd { .. }));
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
     Ok(())
 }

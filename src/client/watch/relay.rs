@@ -29,7 +29,7 @@ pub(crate) enum StreamFailure {
 }
 
 /// etcd's final refusal of a login, and when it came.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) error: Arc<Error>,
     pub(crate) at: Instant,

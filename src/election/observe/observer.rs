@@ -58,6 +58,7 @@ enum WatchOrigin {
 }
 
 /// Why a watch ended.
+#[derive(Debug)]
 enum Break {
     /// To be opened again, where it was.
     Broken(String),

@@ -1,5 +1,7 @@
 //! Stories of long queues, of the budget, and of shared transactions.
 
+use std::assert_matches;
+
 use super::*;
 use crate::engine::messages::Selection;
 
@@ -12,14 +14,14 @@ fn long(tasks: &'static [Rule]) -> Plan {
 fn a_waiter_far_back_lists_a_part_after_a_break() {
     let mut world = queued(long(&[Rule::MUTEX; 5]));
     play(&mut world, &[Break(4), Mend(4)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(..)]));
+    assert_matches!(sent(&world)[..], [Op::ListPart(..)]);
 }
 
 #[test]
 fn a_list_that_a_break_has_cut_off_leaves_a_short_queue_short() {
     let mut world = queued(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Break(1), Mend(1), Break(1), Mend(1)]);
-    assert!(matches!(sent(&world)[..], [_, .., Op::List(_)]), "{:?}", sent(&world));
+    assert_matches!(sent(&world)[..], [_, .., Op::List(_)]);
 }
 
 /// The lost answer had the length of the queue. The line still has the key of the former holder.
@@ -29,9 +31,9 @@ fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
     play(&mut world, &[Release(1, AtOnce), Tidy(1), Release(0, AtOnce)]);
     world.calm_down();
     play(&mut world, &[Acquire(1, Wait), Advance(0), Delay(0), Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(_, 2)]));
+    assert_matches!(sent(&world)[..], [Op::ListPart(_, 2)]);
     play(&mut world, &[Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::ListPart(_, 1)]));
+    assert_matches!(sent(&world)[..], [Op::ListPart(_, 1)]);
     world.calm_down();
     assert!(world.holds(1));
 }
@@ -44,9 +46,9 @@ fn a_probe_that_is_refused_is_split() {
     for watch in 0..2 {
         world.apply(Watch(11, watch, 0));
     }
-    assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 5));
+    assert_matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 5);
     play(&mut world, &[Fail(0, Failure::Never)]);
-    assert!(matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 2));
+    assert_matches!(sent(&world)[..], [Op::Probe(keys)] if keys.len() == 2);
 }
 
 #[test]

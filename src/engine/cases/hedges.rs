@@ -1,5 +1,7 @@
 //! Stories of callers in a hurry, in a session that has no free in-flight permit.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Three tasks of one session. The last has another name.
@@ -14,7 +16,7 @@ fn after_an_answer(ticks: usize) -> World {
     play(&mut world, &[Acquire(0, Wait), Acquire(2, Wait)]);
     play(&mut world, &vec![Tick(0); ticks]);
     play(&mut world, &[Advance(0), Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::Enter { .. }]));
+    assert_matches!(sent(&world)[..], [Op::Enter { .. }]);
     world
 }
 
@@ -36,7 +38,7 @@ fn a_call_that_has_waited_for_a_permit_costs_no_hedge_and_no_rewrite() {
     assert_eq!(sent(&world).len(), 1);
     play(&mut world, &[Advance(0), Advance(0), Release(2, AtOnce)]);
     play(&mut world, &[Tick(0); 30]);
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]);
 }
 
 #[test]
@@ -107,5 +109,5 @@ fn the_hedge_of_a_deletion_is_postponed_too() {
     let mut world = after_an_answer(0);
     play(&mut world, &[Release(0, AfterDeletion), Acquire(1, Try), Hurry(1)]);
     assert_eq!(ticks_until_hedge(&mut world), 2);
-    assert!(matches!(sent(&world)[..], [Op::Enter { .. }, Op::Leave { .. }, Op::Leave { .. }]));
+    assert_matches!(sent(&world)[..], [Op::Enter { .. }, Op::Leave { .. }, Op::Leave { .. }]);
 }

@@ -1,5 +1,7 @@
 //! Stories of sessions whose watches do not start.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Lets etcd answer all requests, while no watch starts. Returns how many there were.
@@ -25,7 +27,7 @@ fn unwatched(plan: Plan) -> World {
 fn a_poll_is_one_probe_and_finds_the_release() {
     let mut world = unwatched(Plan::calm(&[Rule::MUTEX; 2], 2));
     play(&mut world, &[Poll(1), Poll(1)]);
-    assert!(matches!(sent(&world)[..], [Op::Probe(_)]));
+    assert_matches!(sent(&world)[..], [Op::Probe(_)]);
     assert_eq!(answer(&mut world), 1);
     play(&mut world, &[Release(0, AtOnce)]);
     answer(&mut world);

@@ -1,5 +1,7 @@
 //! Stories of places that leave while a request for their key may still be on its way.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Lets a task hold, although its first request has not reached etcd yet.
@@ -13,7 +15,7 @@ fn in_a_pause() -> World {
     let mut world = World::new(Plan { elsewhere: 1, ..Plan::calm(&[Rule::MUTEX; 3], 1) });
     hold_unsure(&mut world, 0);
     play(&mut world, &[Release(0, AtOnce)]);
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: true, .. }]));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: true, .. }]);
     world.calm_down();
     world
 }
@@ -32,7 +34,7 @@ fn keys_that_leave_in_a_pause_are_deleted_at_once_and_rewrite_together_at_its_en
         assert!(sent(&world).is_empty());
         play(&mut world, &[Tick(0)]);
     }
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: true, .. }, Op::Leave { voids: true, .. }]));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: true, .. }, Op::Leave { voids: true, .. }]);
     world.calm_down();
     assert_eq!(keys(&world), 0);
 }
@@ -63,7 +65,7 @@ fn a_key_that_came_back_is_deleted_when_a_late_reply_shows_it() {
     play(&mut world, &[Release(1, AtOnce), Advance(1), Advance(1), Advance(0)]);
     assert_eq!(keys(&world), 1);
     play(&mut world, &[Advance(0)]);
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]);
     world.calm_down();
     assert_eq!(keys(&world), 0);
 }
@@ -93,7 +95,7 @@ fn a_key_is_deleted_without_the_rewrite_that_was_refused_late() {
         play(&mut world, &[Tick(0)]);
     }
     play(&mut world, &[Fail(0, Failure::Never)]);
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]), "{:?}", sent(&world));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]);
 }
 
 fn with_direct() -> World {
@@ -145,10 +147,10 @@ fn a_key_that_is_too_large_to_delete_cannot_come_late() {
     let mut world = World::new(Plan::calm(&[Rule::MUTEX], 1));
     play(&mut world, &[Acquire(0, Wait), Fail(0, Failure::Unknown)]);
     refuse_for_size(&mut world);
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: true, .. }]));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: true, .. }]);
     refuse_for_size(&mut world);
     // The session key may have made that one too large.
-    assert!(matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]));
+    assert_matches!(sent(&world)[..], [Op::Leave { voids: false, .. }]);
     refuse_for_size(&mut world);
     assert!(sent(&world).is_empty());
 }

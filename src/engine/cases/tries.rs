@@ -1,5 +1,7 @@
 //! Stories of tries that meet keys of their own session, or share a transaction.
 
+use std::assert_matches;
+
 use super::*;
 
 /// Task 0 has released, and etcd has not deleted its key yet.
@@ -16,9 +18,9 @@ fn a_try_enters_after_the_deletion_of_a_key_of_its_session() {
     for mode in [Try, TryAfterList] {
         let mut world = leaving();
         play(&mut world, &[Acquire(1, mode), Advance(1), Advance(1)]);
-        assert!(matches!(sent(&world)[..], [Op::Leave { .. }]));
+        assert_matches!(sent(&world)[..], [Op::Leave { .. }]);
         play(&mut world, &[Hurry(1)]);
-        assert!(matches!(sent(&world)[..], [Op::Leave { .. }, Op::Leave { .. }]));
+        assert_matches!(sent(&world)[..], [Op::Leave { .. }, Op::Leave { .. }]);
         world.calm_down();
         assert!(world.holds(1));
     }

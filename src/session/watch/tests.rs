@@ -1,5 +1,6 @@
 //! What an open watch reports to later watchers.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ fn who_comes_again_hears_of_the_last_deletion() {
     watches.unwatch(&key, &watcher);
     watches.changed(id, vec![(key.clone(), 15)]);
     let notice = watches.watch(&key, Scope::Key, None, watcher.clone());
-    assert!(matches!(notice, Some(Notice::Covered { from: 10, deleted: Some(15), .. })), "{notice:?}");
+    assert_matches!(notice, Some(Notice::Covered { from: 10, deleted: Some(15), .. }));
 }
 
 /// It could not tell which keys were deleted before.
@@ -41,7 +42,7 @@ fn a_watch_of_a_prefix_covers_a_later_watcher_from_its_last_deletion_on() {
     watches.started(id, 10);
     watches.changed(id, vec![(key.clone(), 12)]);
     let notice = watches.watch(&key, Scope::Deletions, None, watcher);
-    assert!(matches!(notice, Some(Notice::Covered { from: 12, deleted: None, .. })), "{notice:?}");
+    assert_matches!(notice, Some(Notice::Covered { from: 12, deleted: None, .. }));
 }
 
 /// Each event costs etcd and the client more than a new watch would.
@@ -53,7 +54,7 @@ fn a_watch_that_tells_nobody_of_two_deletions_is_closed() {
     watches.changed(id, vec![(key.clone(), 12)]);
     assert!(watches.next_request(Instant::now()).is_none());
     watches.changed(id, vec![(key.clone(), 15)]);
-    assert!(matches!(watches.next_request(Instant::now()), Some(Sending::Cancel(closed)) if closed == id));
+    assert_matches!(watches.next_request(Instant::now()), Some(Sending::Cancel(closed)) if closed == id);
     assert!(watches.watch(&key, Scope::Key, None, watcher).is_none());
 }
 
@@ -78,5 +79,5 @@ fn a_watch_that_nobody_needs_is_closed_now_or_at_a_known_time() {
     assert!(watches.next_request(begun).is_none());
     let due = watches.next_tidy(begun).expect("it lingers");
     assert!(due >= begun + IDLE_WATCH_TIMEOUT);
-    assert!(matches!(watches.next_request(due), Some(Sending::Cancel(closed)) if closed == id));
+    assert_matches!(watches.next_request(due), Some(Sending::Cancel(closed)) if closed == id);
 }

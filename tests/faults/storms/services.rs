@@ -1,5 +1,6 @@
 //! What every session runs from the start of a storm to its end.
 
+use std::assert_matches;
 use std::collections::HashSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ pub(super) async fn serve(service: Service, manner: Manner, session: Session, le
                 while let Err(error) =
                     election.clone().grace(GRACE).run(identity.to_owned(), shutdown.clone(), work).await
                 {
-                    assert!(matches!(error, Error::Panicked { .. }), "{error}");
+                    assert_matches!(error, Error::Panicked { .. });
                 }
             };
             tokio::join!(

@@ -1,5 +1,7 @@
 //! Steps of an observer, one at a time.
 
+use std::assert_matches;
+
 use super::*;
 use crate::token::FencingToken;
 
@@ -133,13 +135,10 @@ fn a_read_that_agreed_counts_after_a_break_unless_the_watch_has_reported_since()
 #[test]
 fn only_what_waiting_cannot_mend_ends_an_observer() {
     let denied = "etcdserver: permission denied";
-    assert!(matches!(Break::cancelled(denied, 0), Break::Denied(_)));
-    assert!(matches!(
-        Break::cancelled("etcdserver: mvcc: required revision has been compacted", 7),
-        Break::Compacted(_)
-    ));
-    assert!(matches!(Break::cancelled("etcdserver: no leader", 0), Break::Broken(_)));
-    assert!(matches!(Break::from(CallError::Etcd(etcd_client::Error::InvalidArgs("no".into()))), Break::Failed(_)));
-    assert!(matches!(Break::from(CallError::Etcd(etcd_client::Error::WatchError("gone".into()))), Break::Broken(_)));
-    assert!(matches!(Break::from(CallError::TimedOut), Break::Broken(_)));
+    assert_matches!(Break::cancelled(denied, 0), Break::Denied(_));
+    assert_matches!(Break::cancelled("etcdserver: mvcc: required revision has been compacted", 7), Break::Compacted(_));
+    assert_matches!(Break::cancelled("etcdserver: no leader", 0), Break::Broken(_));
+    assert_matches!(Break::from(CallError::Etcd(etcd_client::Error::InvalidArgs("no".into()))), Break::Failed(_));
+    assert_matches!(Break::from(CallError::Etcd(etcd_client::Error::WatchError("gone".into()))), Break::Broken(_));
+    assert_matches!(Break::from(CallError::TimedOut), Break::Broken(_));
 }
