@@ -293,7 +293,7 @@ impl JobReport {
             _ => return None,
         };
         let why = last.filter(|last| last.outcome != JobState::Done).map(|last| {
-            let error = last.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+            let error = last.error.as_ref().map_or_default(|error| format!(": {error}"));
             format!("; last try, on {}: {}{error}", last.identity, last.outcome.word())
         });
         Some(what + &why.unwrap_or_default())

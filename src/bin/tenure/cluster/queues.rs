@@ -152,7 +152,7 @@ impl Place {
             return number.map_or_else(|| "any number".to_owned(), |number| format!("number {number}"));
         }
         let permits = self.waiter.permits().zip(self.waiter.capacity());
-        let permits = permits.map(|(permits, of)| format!(" {permits}/{of}")).unwrap_or_default();
+        let permits = permits.map_or_default(|(permits, of)| format!(" {permits}/{of}"));
         format!("{}{permits}", self.kind())
     }
 }
@@ -383,7 +383,7 @@ impl<'a> KeyPrefix<'a> {
     pub(crate) fn of(namespace: &str, key: &'a [u8]) -> Option<Self> {
         // The last part need not be text.
         let directory = str::from_utf8(&key[..=key.iter().rposition(|byte| *byte == b'/')?]).ok()?;
-        let name = directory.strip_prefix(namespace)?.strip_suffix('/')?;
+        let name = directory.strip_circumfix(namespace, '/')?;
         let below: usize = name.split('/').take_while(|part| *part != SESSION).map(|part| part.len() + 1).sum();
         if below < name.len() {
             return Some(Self::Sessions(&directory[..namespace.len() + below]));
@@ -401,6 +401,6 @@ pub(crate) fn ends_in_lease(key: &str, lease: i64) -> bool {
 /// The lease in a key of a queue, in hex.
 pub(crate) fn lease_of(key: &str) -> &str {
     let tail = key.rsplit('/').next().unwrap_or_default();
-    let tail = tail.strip_prefix("r-").unwrap_or(tail);
+    let tail = tail.trim_prefix("r-");
     tail.split('-').next().unwrap_or_default()
 }

@@ -36,7 +36,7 @@ impl Opened {
             "is_outside": !model.scope.has(name),
             "blocked": model.other_keys(name).and_then(blockage),
             "occupancy": model.pool(name).and_then(|pool| pool.occupancy()),
-            "job": model.job(name).as_ref().map(facts).unwrap_or_default(),
+            "job": model.job(name).as_ref().map_or_default(facts),
             "queue": table(&queue, |place| entry(place, model)),
             "members": table(part("members"), Value::clone),
             "partitions": table(part("partitions"), Value::clone),

@@ -113,7 +113,7 @@ impl Screen {
 
     fn queue(&self, frame: &mut Frame, area: Rect, name: &str, model: &Model, view: &mut View, now: &Now) -> Vec<i64> {
         let listed = model.listed().into_iter().find(|listed| listed.name == name);
-        let facts = model.job(name).as_ref().map(JobReport::lines).unwrap_or_default();
+        let facts = model.job(name).as_ref().map_or_default(JobReport::lines);
         let height = u16::try_from(facts.len()).unwrap_or(u16::MAX);
         let [title, job, area] =
             Layout::vertical([Constraint::Length(1), Constraint::Length(height), Constraint::Min(0)]).areas(area);
