@@ -152,6 +152,28 @@ async fn a_name_of_separate_etcds_is_refused_until_it_is_corrected_also_if_its_l
     session.close().await.unwrap();
 }
 
+#[tokio::test]
+async fn a_look_up_that_ends_within_the_check_overrules_the_last_addresses() {
+    let (one, other) = tokio::try_join!(Etcd::start(), Etcd::start()).unwrap();
+    let answer = watch::Sender::new((Duration::ZERO, None));
+    let (own, name) = (addresses(&one), changing_name_server(&answer));
+    let lookup: Lookup =
+        Arc::new(
+            move |host, port| {
+                if host == "own.example" { std::future::ready(Ok(own.clone())).boxed() } else { name(host, port) }
+            },
+        );
+    let (_, client) = connect(&["own.example:2379", "other.example:2379"], lookup).await;
+    put(&client).await;
+    let open = async || Session::builder(client.clone()).ttl(LIMIT).patience(LIMIT).open().await;
+    for corrected in [Some(addresses(&one)), None] {
+        answer.send_replace((Duration::ZERO, Some(addresses(&other))));
+        assert_matches!(open().await, Err(Error::InvalidOption { .. }));
+        answer.send_replace((Duration::from_millis(400), corrected));
+        open().await.unwrap().close().await.unwrap();
+    }
+}
+
 /// `localhost` has an address in each family, and etcd usually listens at one.
 #[tokio::test]
 async fn another_address_without_an_answer_gets_a_warning_only_in_the_same_family() {

@@ -44,8 +44,6 @@ pub(crate) enum Outcome<T, E = io::Error> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Earlier {
     Usable,
-    /// The same for a caller who cannot wait for the [`REFRESH_TIMEOUT`], but only so long.
-    UsableAfter(Duration),
     Useless,
 }
 
@@ -75,14 +73,9 @@ where
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
     {
-        let attempt = self.attempt(begin);
-        let last = self.last().filter(|_| earlier != Earlier::Useless);
-        let limit = match (&last, earlier) {
-            (None, _) => FIRST_ATTEMPT_TIMEOUT,
-            (Some(_), Earlier::UsableAfter(limit)) => limit,
-            (Some(_), _) => REFRESH_TIMEOUT,
-        };
-        let found = match timeout(limit, attempt).await {
+        let last = self.last().filter(|_| earlier == Earlier::Usable);
+        let limit = if last.is_some() { REFRESH_TIMEOUT } else { FIRST_ATTEMPT_TIMEOUT };
+        let found = match timeout(limit, self.attempt(begin)).await {
             Ok((found, _)) => self.take(found),
             Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, TooLong(what.to_owned(), limit)).into())),
         };
@@ -117,12 +110,7 @@ where
     {
         let mut state = self.state();
         if let Some(attempt) = state.attempt.clone() {
-            match attempt.clone().now_or_never().filter(|(_, at)| at.elapsed() >= OUTCOME_RETENTION) {
-                None => return attempt,
-                // It says nothing about now, but is newer than the last success.
-                Some((Ok(value), _)) => state.last = Some(value),
-                Some((Err(_), _)) => {}
-            }
+            return attempt;
         }
         // In a task of its own, so that it goes on if its caller gives up.
         let task = tokio::spawn(begin().map(|found| (found.map_err(Arc::new), Instant::now())));
@@ -130,8 +118,18 @@ where
         state.attempt.insert(task.map(move |ended| ended.unwrap_or_else(failed)).boxed().shared()).clone()
     }
 
+    /// First drops an outcome that nobody has got in time. It says nothing about now, but can be the last success.
     fn state(&self) -> MutexGuard<'_, State<T, E>> {
-        lock(&self.state)
+        let mut state = lock(&self.state);
+        if let Some((found, at)) = state.attempt.clone().and_then(FutureExt::now_or_never)
+            && at.elapsed() >= OUTCOME_RETENTION
+        {
+            state.attempt = None;
+            if let Ok(value) = found {
+                state.last = Some(value);
+            }
+        }
+        state
     }
 }
 

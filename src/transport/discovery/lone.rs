@@ -7,13 +7,16 @@
 //! 3. The proof is that another endpoint does not know the lease, and that the member afterwards still does. A lease
 //!    that has ended is unknown everywhere. No error proves anything.
 //! 4. One name can stand for several etcds. So the [`siblings`] of the member's address count like endpoints.
+//! 5. A look-up can take longer than the whole check. So the last addresses of a name are asked meanwhile. Their answer
+//!    counts unless the look-up shows in time that they have changed.
 
-use std::io;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error};
+use futures_util::future::{FutureExt as _, try_join};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Endpoint;
@@ -29,8 +32,14 @@ use crate::transport::warnings;
 /// For so long at most, an endpoint that is silent delays the session of a lone member.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The part of that time for the look-up of a name. After it, the name's last addresses are asked.
-const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(300);
+/// Whether an endpoint knows the `lease` that `link` has granted.
+#[derive(Clone, Copy)]
+struct LeaseQuestion<'a> {
+    link: &'a Link,
+    lease: i64,
+    /// A later answer is none.
+    until: Instant,
+}
 
 /// What an endpoint has said of the lease.
 enum LeaseAnswer {
@@ -55,14 +64,14 @@ impl Route {
         if !matches!(timeout_at(until, link.member_list()).await, Ok(Ok(list)) if is_lone(&list)) {
             return Ok(());
         }
-        match timeout_at(until, self.ask_others(link, lease)).await {
-            Ok(LeaseAnswer::Known) => Ok(()),
-            Ok(LeaseAnswer::Unknown(other)) => Err(format!(
+        match self.ask_others(LeaseQuestion { link, lease, until }).await {
+            LeaseAnswer::Known => Ok(()),
+            LeaseAnswer::Unknown(other) => Err(format!(
                 "{} and {other} are separate etcds, and each would grant the same lock: only the first knows the \
                  session's lease. Let them form one cluster, or name only one",
                 self.names.of_link(link)
             )),
-            Ok(LeaseAnswer::Nothing) | Err(_) => {
+            LeaseAnswer::Nothing => {
                 self.warn_of_lone_member(link);
                 Ok(())
             }
@@ -78,31 +87,48 @@ impl Route {
     }
 
     /// Returns `Known` only if all endpoints know the lease, and `Unknown` only with proof.
-    async fn ask_others(&self, link: &Link, lease: i64) -> LeaseAnswer {
+    async fn ask_others(&self, question: LeaseQuestion<'_>) -> LeaseAnswer {
         let Some(valid) = self.settings.last() else { return LeaseAnswer::Nothing };
         let endpoints = self.settings.endpoints(&self.given.endpoints(), &valid);
-        let ask = |endpoint| self.ask_endpoint(endpoint, &valid.options, link, lease);
-        match answer_of_all(endpoints.iter().map(ask).collect()).await {
-            LeaseAnswer::Unknown(_) if !still_knows(link, lease).await => LeaseAnswer::Nothing,
-            answer => answer,
-        }
+        let ask = |endpoint| self.ask_endpoint(endpoint, &valid.options, question);
+        answer_of_all(endpoints.iter().map(ask).collect()).await
     }
 
-    /// Returns the first answer of any address of `endpoint`. If one of them is that of `link`, it asks all its
-    /// siblings instead.
+    /// Asks the addresses that `endpoint` has now, or else its last ones.
     async fn ask_endpoint(
         &self,
         endpoint: &Endpoint,
         options: &ConnectOptions,
-        link: &Link,
-        lease: i64,
+        question: LeaseQuestion<'_>,
     ) -> LeaseAnswer {
-        let addresses = match self.names.resolve(endpoint.uri(), Earlier::UsableAfter(LOOK_UP_TIMEOUT)).await {
-            Ok(Outcome::New(addresses)) => addresses,
-            Ok(Outcome::Earlier(last, why)) if why.kind() == io::ErrorKind::TimedOut || last.contains(&link.at) => last,
-            // The name of another endpoint may have been deleted to correct the set-up.
-            Ok(Outcome::Earlier(..)) | Err(_) => return LeaseAnswer::Nothing,
+        let ask = async |addresses| {
+            let answer = timeout_at(question.until, self.ask_addresses(addresses, endpoint, options, question)).await;
+            answer.unwrap_or(LeaseAnswer::Nothing)
         };
+        let last = self.names.last_addresses(endpoint.uri());
+        let unless_changed = async {
+            match timeout_at(question.until, self.names.resolve(endpoint.uri(), Earlier::Useless)).await {
+                Ok(Ok(Outcome::New(found))) if BTreeSet::from_iter(&found) != BTreeSet::from_iter(&last) => Err(found),
+                // The name of another endpoint may have been deleted to correct the set-up.
+                Ok(Err(_)) if !last.contains(&question.link.at) => Err(Vec::new()),
+                _ => Ok(()),
+            }
+        };
+        match try_join(ask(last.clone()).map(Ok), unless_changed).await {
+            Ok((answer, ())) => answer,
+            Err(changed) => ask(changed).await,
+        }
+    }
+
+    /// Returns the first answer of any of the `addresses`. If one of them is that of `link`, it asks all its siblings
+    /// instead.
+    async fn ask_addresses(
+        &self,
+        addresses: Vec<SocketAddr>,
+        endpoint: &Endpoint,
+        options: &ConnectOptions,
+        LeaseQuestion { link, lease, .. }: LeaseQuestion<'_>,
+    ) -> LeaseAnswer {
         let ask = async |at| {
             // With facts of its own: what another etcd answers says nothing of the session's way.
             let Ok(other) = Link::connect(at, endpoint, LinkLimits::of(options), &Default::default()).await else {
@@ -110,8 +136,8 @@ impl Route {
             };
             match knows(&other, options, lease).await {
                 Ok(true) => LeaseAnswer::Known,
-                Ok(false) => LeaseAnswer::Unknown(self.names.of_link(&other)),
-                Err(_) => LeaseAnswer::Nothing,
+                Ok(false) if still_knows(link, lease).await => LeaseAnswer::Unknown(self.names.of_link(&other)),
+                Ok(false) | Err(_) => LeaseAnswer::Nothing,
             }
         };
         if addresses.contains(&link.at) {
