@@ -121,7 +121,7 @@ impl Screen {
             draw_line(frame, line, Line::raw(printable(fact)));
         }
 
-        let places: Vec<&Place> = listed.iter().flat_map(Listed::places).collect();
+        let places: Vec<&Place> = listed.iter().flat_map(Listed::contenders).collect();
         let (visible, cursor) = view.places(places.len(), lines(area));
         let state = match &listed {
             Some(listed) => {
