@@ -457,8 +457,16 @@ async fn the_top_stays_within_reach_and_nothing_jumps_when_the_pointer_leaves() 
         world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
         browser.sees(&shows("Needs attention"), json!(false)).await;
         stays_at(&place).await?;
-        browser.run(&skip(60)).await;
+
+        // New findings take their room, and the rest goes although the mouse moves beside the list.
+        let room = browser.run(top).await;
+        block(world, ["n0".to_owned()], lease).await?;
+        browser.sees(&format!("{top} < {room}"), json!(true)).await;
+        browser.run(&skip(40)).await;
+        move_mouse(&browser, &json!({ "x": 2, "y": 2 })).await?;
+        browser.run("const later = Date.now() + 20_000; Date.now = () => later").await;
         browser.sees(top, json!(0)).await;
+        world.client().delete("n0/by-hand", None).await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
     })
@@ -484,15 +492,19 @@ async fn on_a_touch_screen_a_tap_opens_no_other_name_than_the_user_saw() -> Test
         hold(world, "c", lease).await?;
         let server = Server::start(world).await?;
         let (names, aim) = (cells_of("#overview", 1), place_of("#overview", "c"));
-        browser.open(&format!("http://{}/", server.address)).await?;
-        browser.sees(&shows("of 10m 0s"), json!(true)).await;
         // The page's clock stands still, so that a slow test taps as soon as a fast one.
         let watch = "const now = Date.now(); Date.now = () => now;
                      addEventListener('click', event => {
                          window.opens = !event.defaultPrevented && event.target.closest('a')?.textContent;
                          event.preventDefault();
                      })";
-        browser.run(watch).await;
+        let call =
+            json!({ "cmd": "Page.addScriptToEvaluateOnNewDocument", "params": { "source": format!("{{ {watch} }}") } });
+        browser.call("POST", "/goog/cdp/execute", &call).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("of 10m 0s"), json!(true)).await;
+        tap(&browser, &browser.run(&place_of("#overview", "b")).await).await?;
+        browser.sees("return window.opens", json!("b")).await;
 
         // A new name shows at once, and a name that is gone keeps all its room.
         let place = browser.run(&aim).await;
@@ -508,14 +520,24 @@ async fn on_a_touch_screen_a_tap_opens_no_other_name_than_the_user_saw() -> Test
         // The list gets its order back. For a moment, a row that has moved opens nothing.
         hold(world, "aa", lease).await?;
         next_news(world, &browser).await?;
-        browser.run(&skip(30)).await;
+        browser.run(&skip(60)).await;
         browser.sees(&names, json!([["a"], ["aa"], ["c"]])).await;
         let place = browser.run(&place_of("#overview", "aa")).await;
         tap(&browser, &place).await?;
         browser.sees("return window.opens", json!(false)).await;
+        let as_by_a_key = "document.querySelector('#overview [href$=aa]').click(); return window.opens";
+        assert_eq!(browser.run(as_by_a_key).await, "aa");
         browser.run(&skip(2)).await;
         tap(&browser, &browser.run(&aim).await).await?;
         browser.sees("return window.opens", json!("c")).await;
+
+        // A finding that is gone leaves its box at once, and the rows stay.
+        block(world, ["n".to_owned()], lease).await?;
+        browser.sees(&shows("Needs attention (1)"), json!(true)).await;
+        let place = browser.run(&aim).await;
+        world.client().delete("n/by-hand", None).await?;
+        browser.sees(&shows("Needs attention"), json!(false)).await;
+        assert_eq!(browser.run(&is_near(&aim, &place)).await, true);
         world.client().lease_revoke(lease).await?;
         Ok(())
     })

@@ -101,7 +101,8 @@ function drawList() {
     return a < b ? -view.direction : view.direction;
   });
   const first = found.slice(0, view.shown).map((name) => name.name);
-  const keys = keysToDraw($("#overview tbody"), first).slice(0, view.shown);
+  // A list that keeps its rows needs room for new ones.
+  const keys = keysToDraw($("#overview tbody"), first).slice(0, view.shown + PAGE);
   rows($("#overview table"), keys, String, drawRow);
   for (const head of heads) {
     if (head.dataset.sort === view.sort) attribute(head, "aria-sort", view.direction > 0 ? "ascending" : "descending");

@@ -1,22 +1,26 @@
 // Keeps what the user aims at in its place. This holds for the lists of the class `steady`.
 // A mouse shows where it aims. A finger does not, so on a touch screen all rows keep their places for some time.
 
+import { $ } from "./draw.js";
+
 // All in milliseconds.
 const REST = 60_000; // after which a pointer aims at nothing. Otherwise a forgotten one would stop a list for ever
-const RENEWAL = 30_000; // for which the rows keep their places on a touch screen
+const RENEWAL = 60_000; // for which the rows keep their places on a touch screen
 const REACTION = 1000; // between the sight of a row and the end of the tap on it
 
 /** @type {Element | null} The row under the pointer. */
 let pointed = null;
-let movedAt = Date.now();
+let movedAt = Date.now(); // over a list
 let isTouch = matchMedia("(any-pointer: coarse)").matches;
 let renewedAt = 0;
+let hasShownRows = false; // until then, no finger can aim at one
 /** @type {Element[]} The lists that keep their rows, while `steadily` draws. */
 let keeping = [];
 /** @type {WeakMap<Element, string[]>} */
 let keysOfList = new WeakMap();
 /** @type {WeakMap<Element, number>} When a row has last changed its place on a touch screen. */
 const shiftedAt = new WeakMap();
+let room = 0; // blank pixels above the page, which keep the rows from moving up
 let scrolledTo = 0; // where the page has scrolled by itself, if it came from the top
 
 document.addEventListener("pointerover", ({ target, pointerType }) => {
@@ -28,19 +32,22 @@ document.addEventListener("pointerout", () => {
 });
 for (const type of ["pointermove", "wheel"]) {
   document.addEventListener(type, () => {
-    movedAt = Date.now();
+    if (pointed) movedAt = Date.now();
   });
 }
-// If a row has only just come to this place, the finger has aimed at another one.
+// If a row has only just come to this place, the finger has aimed at another one. A click by a key has no `detail`.
 document.addEventListener("click", (event) => {
   const row = /** @type {Element} */ (event.target).closest(".steady > *");
-  if (isTouch && row && Date.now() - (shiftedAt.get(row) ?? 0) < REACTION) event.preventDefault();
+  const isTap = isTouch && event.detail > 0;
+  if (isTap && row && Date.now() - (shiftedAt.get(row) ?? 0) < REACTION) event.preventDefault();
 });
 
 const rows = () => /** @type {HTMLElement[]} */ ([...document.querySelectorAll(".steady > *")]);
 
 /** @param {Element} element */
 const topOf = (element) => element.getBoundingClientRect().top;
+
+const heightOfFindings = () => $("#attention").getBoundingClientRect().height;
 
 /**
  * Draws a change that the user has not asked for.
@@ -70,7 +77,10 @@ function drawForMouse(draw) {
     draw();
     if (held.checkVisibility()) giveWay(topOf(held) - top);
   } else {
+    const height = heightOfFindings();
     draw();
+    // New findings use the room up. Otherwise it would grow each time that they go.
+    setRoom(room - Math.max(0, heightOfFindings() - height));
     const isBlank = document.body.getBoundingClientRect().bottom <= 0;
     if (isResting || isBlank) takeRoomBack();
   }
@@ -90,7 +100,13 @@ function giveWay(pixels) {
     scrollTo(scrollX, wanted);
     scrolledTo = isFromTop ? scrollY : 0;
   }
-  document.body.style.marginTop = `${Math.max(0, scrollY - hidden)}px`;
+  setRoom(scrollY - hidden);
+}
+
+/** @param {number} pixels */
+function setRoom(pixels) {
+  room = Math.max(0, pixels);
+  document.body.style.marginTop = `${room}px`;
 }
 
 /** Undoes `giveWay`, so that new findings come into view. */
@@ -98,11 +114,11 @@ function takeRoomBack() {
   if (scrolledTo > 0 && scrollY === scrolledTo) scrollTo(scrollX, 0);
   scrolledTo = 0;
   document.documentElement.style.minHeight = "";
-  document.body.style.marginTop = "";
+  setRoom(0);
 }
 
 /**
- * Until the next renewal, the lists keep their order and no row shrinks. Notes the rows that move all the same.
+ * Until the next renewal, the tables keep their order and no row shrinks. Notes the rows that move all the same.
  * @param {() => void} draw
  */
 function drawForFinger(draw) {
@@ -112,10 +128,22 @@ function drawForFinger(draw) {
     renewedAt = now;
     keysOfList = new WeakMap();
   }
-  keeping = [...document.querySelectorAll(".steady")];
+  // Findings that are gone would push new ones out of their box. So only their room stays, above the page.
+  keeping = [...document.querySelectorAll("tbody.steady")];
   const before = new Map(rows().map((row) => [row, row.getBoundingClientRect()]));
   for (const [row, { height }] of before) row.style.setProperty("--kept-height", `${height}px`);
+  const roomWithFindings = room + heightOfFindings();
   draw();
+  // Further down, scroll anchoring keeps the rows in place, and a change of the room would switch it off.
+  const showsFindings = scrollY <= roomWithFindings;
+  if (isRenewal) setRoom(0);
+  else if (showsFindings) setRoom(roomWithFindings - heightOfFindings());
+  if (!hasShownRows) {
+    requestAnimationFrame(() => {
+      hasShownRows ||= rows().length > 0;
+    });
+    return;
+  }
   // The browser scrolls by whole pixels.
   const stays = (/** @type {HTMLElement} */ row) => Math.abs(topOf(row) - (before.get(row)?.top ?? Infinity)) <= 2;
   const hasMoved = ![...before.keys()].every(stays);
