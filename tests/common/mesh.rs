@@ -6,7 +6,7 @@ use std::future::ready;
 use std::io;
 use std::net::Ipv4Addr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,12 @@ use axum::extract::{Request, State};
 use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
-use bytes::Bytes;
-use etcd_client::proto::{PbMemberListResponse, PbRangeRequest, PbTxnOpRequest, PbTxnRequest};
+use bytes::{Bytes, BytesMut};
+use etcd_client::proto::{PbMemberListResponse, PbRangeRequest, PbTxnOpRequest, PbTxnRequest, PbWatchResponse};
 use etcd_client::{Txn, TxnOp};
-use futures_util::{FutureExt as _, stream};
+use futures_util::{FutureExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
-use http_body_util::{BodyExt as _, Full, StreamBody};
+use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -28,7 +28,7 @@ use tonic::transport::{Channel, Server, ServerTlsConfig, server::TcpIncoming};
 use tonic::{Code, Status, body::Body};
 use tower::ServiceExt as _;
 
-use super::secured;
+use super::{secured, until};
 
 /// The path of a transaction.
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -144,6 +144,9 @@ struct Sidecar {
     /// The addresses that the member seems to advertise, if not its own.
     advertised: Mutex<Vec<String>>,
     has_advertised: AtomicBool,
+    swallows_events: AtomicBool,
+    /// How many responses with events it has swallowed.
+    swallowed: AtomicUsize,
 }
 
 impl Mesh {
@@ -161,6 +164,8 @@ impl Mesh {
             sickness: watch::Sender::default(),
             advertised: Mutex::default(),
             has_advertised: AtomicBool::new(false),
+            swallows_events: AtomicBool::new(false),
+            swallowed: AtomicUsize::new(0),
         });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let endpoint = listener.local_addr()?.to_string();
@@ -188,6 +193,18 @@ impl Mesh {
     /// Lets some kinds of request fail from now on, also on the streams that are open.
     pub(crate) fn suffer(&self, sickness: Sickness) {
         self.sidecar.sickness.send_replace(sickness);
+    }
+
+    /// Makes a `change`, and swallows the events of all watches until so many `responses` with events are lost.
+    /// Everything else passes, so the streams look healthy.
+    pub(crate) async fn lose_events<T>(&self, responses: usize, change: impl Future<Output = T>) -> T {
+        let Sidecar { swallows_events, swallowed, .. } = &*self.sidecar;
+        swallowed.store(0, Ordering::SeqCst);
+        swallows_events.store(true, Ordering::SeqCst);
+        let outcome = change.await;
+        until("the events are lost", async || swallowed.load(Ordering::SeqCst) >= responses).await;
+        swallows_events.store(false, Ordering::SeqCst);
+        outcome
     }
 
     /// Lets an etcd of one member seem to advertise these endpoints.
@@ -292,7 +309,7 @@ async fn forward(sidecar: &Sidecar, request: Request) -> Response {
     }
 }
 
-async fn forward_unless_sick(sidecar: &Sidecar, kind: Requests, request: Request) -> Response {
+async fn forward_unless_sick(sidecar: &Arc<Sidecar>, kind: Requests, request: Request) -> Response {
     let mut sickness = sidecar.sickness.subscribe();
     let _ = sickness.wait_for(|sickness| !sickness.shows(kind, Symptom::Silence)).await;
     if request.uri().path() != RANGE || request.headers().contains_key("token") {
@@ -305,7 +322,34 @@ async fn forward_unless_sick(sidecar: &Sidecar, kind: Requests, request: Request
         return forward(sidecar, request).await;
     }
     let request = request.map(|body| while_well(body, kind, sickness.clone()));
-    forward(sidecar, request).await.map(|body| while_well(body, kind, sickness))
+    let response = forward(sidecar, request).await.map(|body| while_well(body, kind, sickness));
+    if kind == Requests::Watches { response.map(|body| without_lost_events(body, sidecar.clone())) } else { response }
+}
+
+/// Passes the responses of a watch stream on, apart from those that the proxy swallows. A frame can end anywhere.
+fn without_lost_events(body: axum::body::Body, sidecar: Arc<Sidecar>) -> axum::body::Body {
+    let mut received = BytesMut::new();
+    let mut filter = move |data: Bytes| {
+        received.extend_from_slice(&data);
+        let mut passed = BytesMut::new();
+        while let Some(&[_, length @ ..]) = received.first_chunk::<PREFIX>()
+            && let end = PREFIX + u32::from_be_bytes(length) as usize
+            && received.len() >= end
+        {
+            let message = received.split_to(end);
+            let has_events = || !PbWatchResponse::decode(&message[PREFIX..]).unwrap_or_default().events.is_empty();
+            if sidecar.swallows_events.load(Ordering::SeqCst) && has_events() {
+                sidecar.swallowed.fetch_add(1, Ordering::SeqCst);
+            } else {
+                passed.extend_from_slice(&message);
+            }
+        }
+        passed.freeze()
+    };
+    let frames = BodyStream::new(body).map_ok(move |frame| frame.map_data(&mut filter));
+    // HTTP/2 libraries end a connection that carries many empty frames.
+    let frames = frames.try_filter(|frame| ready(frame.data_ref().is_none_or(|data| !data.is_empty())));
+    axum::body::Body::new(StreamBody::new(frames))
 }
 
 /// Passes the messages of a stream on while its kind works.
