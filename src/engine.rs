@@ -15,6 +15,7 @@
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
 //! | `queue/poll.rs` | What is read while no watch starts? |
+//! | `queue/check.rs` | How is an event found that a watch has lost? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
 //! | `queue/retry.rs`, [`retry_tokens`], [`latency`] | When is a request hedged or retried? |
 //! | [`wire`], [`value`] | What does etcd get to see? |
@@ -40,7 +41,7 @@ use std::sync::Arc;
 
 use self::latency::Distance;
 use self::line::Absence;
-use self::messages::{EngineConfig, HandOff, LockRequest, Notice, Output, PlaceId, Reply, Request};
+use self::messages::{CheckProgress, EngineConfig, HandOff, LockRequest, Notice, Output, PlaceId, Reply, Request};
 use self::queue::{Context, Queue};
 use self::retry_tokens::{RetryKind, RetryTokens};
 use crate::name::{Key, KeyNumbers, Revision};
@@ -55,7 +56,7 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
 ///      [`return_permit`](Self::return_permit) before;
 ///    - outages: [`keep_order`](Self::keep_order), [`give_up_order`](Self::give_up_order);
-///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted);
+///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted), [`check`](Self::check);
 ///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
 /// 2. It calls [`settle`](Self::settle), which draws the conclusions. It also does so when there is a retry token for
 ///    what is [throttled](Self::throttled).
@@ -174,6 +175,11 @@ impl Engine {
                 self.report(key, |queue, context| queue.receipt(context, key, *created));
             }
         }
+    }
+
+    /// Sends the next request that checks the queue whose own keys have this `watch`.
+    pub(crate) fn check(&mut self, watch: &Key) -> CheckProgress {
+        self.report(watch, |queue, context| queue.check(context, watch)).unwrap_or(CheckProgress::NotDue)
     }
 
     /// The watch stream has ended, or is open again. Each watch will begin anew.

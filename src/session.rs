@@ -18,7 +18,7 @@
 //! | [`close`] | What is dropped and revoked at the end, and in which order? |
 //! | [`session_key`] | How are late requests made void? |
 //! | [`driver`] | How do calls, replies and events reach the [engine](crate::engine), and who does what it says? |
-//! | [`watch`] | Who watches which key? What happens when the stream breaks? |
+//! | [`watch`] | Who watches which key? What happens when the stream breaks, or loses an event? |
 //! | [`own_key`] | How are keys kept that stand in no queue: registrations, members of groups, and messages? |
 //! | [`rewind`] | Was etcd's history rewound while the stream was broken? |
 //! | [`direct`] | How does a holder tell the next one of its release by a datagram? |
@@ -33,6 +33,7 @@
 //! | `driver.rs` | the engine: `acquire`, `try_together`, `release`, `give_up`, `report`, `report_under` |
 //! | `driver/outbox.rs`, `driver/send.rs` | the engine's requests: `post`, `launch`, `run_on_worker` |
 //! | `driver/uses.rs` | what it holds and waits for: `has_hold`, `holds_above`, `uses_name` |
+//! | `watch/check.rs` | a check of a watch that has failed: `drop_check` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |
 //! | `client/requests.rs`, through `Deref` | calls to etcd: `kv`, `call`, `read`, `retry`, `write_once`, `revoke` |
 

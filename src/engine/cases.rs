@@ -1,6 +1,7 @@
 //! Single stories in the simulator's world, for what its promises do not see: what things cost, and how soon they
 //! happen. All promises are checked here, too.
 
+mod checks;
 mod crowds;
 mod hedges;
 mod polls;

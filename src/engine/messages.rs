@@ -47,7 +47,8 @@ pub(crate) struct Limits {
     pub(crate) long: usize,
     /// How many keys a request deletes or probes. etcd allows 128 operations.
     pub(crate) chunk: usize,
-    /// How many requests are on their way, apart from deletions. Each takes 16 kB, and more do not make etcd faster.
+    /// How many requests are on their way, apart from deletions and checks. Each takes 16 kB, and more do not make etcd
+    /// faster.
     pub(crate) in_flight_permits: usize,
     /// For how many ticks after a rewrite of the session key no other is sent. A key that a late request has created
     /// again can block its queue for so long, unless a reply shows it. That is usually less than 2 s, but a runtime
@@ -98,6 +99,15 @@ pub(crate) enum Notice {
     Denied { key: Key, reason: Arc<str> },
     /// The holder of the key has proved its release. The key will be deleted later.
     Receipt { key: Key, created: Revision },
+}
+
+/// What a watcher has done with its turn to check a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CheckProgress {
+    NotDue,
+    /// It has sent one request, and has further ones.
+    SentOneOfMore,
+    SentLast,
 }
 
 /// What the owner of the engine has to do.
@@ -222,6 +232,8 @@ pub(crate) enum Op {
     ListPart(Selection, usize),
     /// Reads these keys, all at one revision.
     Probe(Vec<Key>),
+    /// A probe that nobody waits for. [`Failure::Never`] says that it has too many keys.
+    Check(Vec<Key>),
     /// Lists the session's own keys in a lane.
     ListOwn(Lane),
     /// Deletes keys, and rewrites the session key if asked to.

@@ -2,8 +2,10 @@
 //!
 //! 1. A place has one key for life. If it loses the key, it ends, and a caller who still waits takes a new place.
 //! 2. A place only moves forwards through its [stages](Stage). So a hold never returns to waiting.
-//! 3. A place has at most one request on its way, and the queue at most one read for all places.
+//! 3. A place has at most one request on its way, and the queue at most one read for all places. A
+//!    [`check`] goes beside these.
 
+mod check;
 mod enter;
 mod learn;
 mod leave;
@@ -190,6 +192,8 @@ struct Waits {
     read: Option<PendingRead>,
     /// The keys that the present [`poll`] has not asked for yet.
     to_poll: Vec<Key>,
+    /// The same for the present [`check`].
+    to_check: Vec<Key>,
     /// Lists in a row that have left the question open.
     inconclusive_lists: u32,
     /// The last part of a long queue that was listed.
@@ -383,6 +387,8 @@ impl Queue {
             context.in_flight_permits += 1;
         }
         match (&reply, self.places.get_mut(&request.place)) {
+            // The next request of the place is no retry of a check.
+            _ if matches!(request.op, Op::Check(_)) => {}
             (Reply::Failed(_), Some(place)) => place.failures += 1,
             // After a deletion, a place may still wait for space to rewrite the session key.
             (_, Some(place)) if !is_deletion => place.failures = 0,
@@ -400,6 +406,7 @@ impl Queue {
             Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => {
                 self.read_answered(context, &request, reply)
             }
+            Op::Check(ref asked) => self.check_answered(context, asked, reply),
             Op::Leave { .. } => self.deletion_answered(context, &request, reply),
         }
     }
@@ -418,8 +425,8 @@ impl Queue {
     }
 
     fn send(&mut self, context: &mut Context, place: PlaceId, op: Op) -> RequestId {
-        // A deletion needs no in-flight permit, because it lets others go on.
-        let has_permit = !matches!(op, Op::Leave { .. });
+        // A deletion needs no in-flight permit, because it lets others go on. A check must not keep them waiting.
+        let has_permit = !matches!(op, Op::Leave { .. } | Op::Check(_));
         if has_permit {
             context.in_flight_permits -= 1;
         }

@@ -7,9 +7,10 @@
 //! 1. Exclusion and order: at a grant, the older keys in etcd leave room. For a lock, keys that were handed over do not
 //!    count. Tokens of exclusive holds grow.
 //! 2. A place is granted without a key only if an operator took it. Even then the grant was true once, or a watch is
-//!    about to tell.
+//!    about to tell, or has lost that message.
 //! 3. Promptness: when nothing but releases can happen, nobody waits who could hold, nobody waits or holds without a
-//!    key, and every place knows how it stands.
+//!    key, and every place knows how it stands. Only a session whose watch has lost a message gets checks for that, so
+//!    they hide no other bug.
 //! 4. Cleanliness: a place that is forgotten has no key, and never gets one. In the end, nothing is left anywhere.
 //! 5. Every place and every lease ends for a reason.
 //! 6. Frugality: no session reads again and again without having heard something else since. No place lists all keys

@@ -48,7 +48,7 @@ impl Request {
                 let part = self.name.part(self.config.lease, *digits);
                 Call::Get(part.start, self.select(selection).with_range(part.end))
             }
-            Op::Probe(keys) => {
+            Op::Probe(keys) | Op::Check(keys) => {
                 let options = (!self.reads_values()).then(|| GetOptions::new().with_keys_only());
                 let gets = keys.iter().map(|key| TxnOp::get(key.to_vec(), options.clone()));
                 Call::Txn(Txn::new().and_then(gets.collect::<Vec<_>>()))
@@ -104,8 +104,8 @@ impl Request {
                 (_, [found]) if found.mod_revision() == self.session_key_revision => Reply::Listed(listing(2)?),
                 (_, found) => Reply::Voided(found.first().map(KeyValue::mod_revision)),
             },
-            Op::Probe(keys) if keys.len() != ranges.len() => return None,
-            Op::Probe(_) => {
+            Op::Probe(keys) | Op::Check(keys) if keys.len() != ranges.len() => return None,
+            Op::Probe(_) | Op::Check(_) => {
                 let keys: Vec<_> = ranges.iter().flat_map(|range| self.listing(range, at).keys).collect();
                 Reply::Listed(Listing { at, length: keys.len(), keys, cut: None })
             }

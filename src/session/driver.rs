@@ -33,8 +33,8 @@ use crate::clock::Deadline;
 use crate::engine::Engine;
 use crate::engine::batch::Batch;
 use crate::engine::messages::{
-    End, EngineConfig, HandOff, Limits, LockRequest, Notice, Output, PlaceEvent, PlaceId, Request, TICK_INTERVAL,
-    WaitMode,
+    CheckProgress, End, EngineConfig, HandOff, Limits, LockRequest, Notice, Output, PlaceEvent, PlaceId, Request,
+    TICK_INTERVAL, WaitMode,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
@@ -372,6 +372,14 @@ impl Watcher for Core {
             let key = String::from_utf8_lossy(key);
             tracing::warn!(key = &*printable(&key), reason = &*printable(reason), "a key of a lock cannot be watched");
         }
+    }
+
+    fn check(self: Arc<Self>, key: &Key, scope: Scope) -> CheckProgress {
+        // A queue can watch thousands of predecessors. It is checked once, in the turn of its own keys.
+        if scope != Scope::Deletions {
+            return CheckProgress::NotDue;
+        }
+        self.report(|running| running.engine.check(key)).unwrap_or(CheckProgress::NotDue)
     }
 }
 

@@ -5,8 +5,9 @@
 //! 2. If a watch breaks, it starts again at the present revision, and its watchers hear that.
 //! 3. Watchers of the same key share one watch. The watch stays open for a while after the last of them, so a session
 //!    that takes the same lock again and again finds it open. No watcher is called while the state is locked.
-//! 4. While no watch starts, [`poll`] tells the watchers when to read.
+//! 4. While no watch starts, [`poll`] tells the watchers when to read. Otherwise [`check`] finds what a watch has lost.
 
+mod check;
 pub(crate) mod list;
 mod poll;
 pub(super) mod stream;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::engine::messages::Notice;
+use crate::engine::messages::{CheckProgress, Notice};
 use crate::name::{Key, Revision};
 use crate::sync::lock;
 
@@ -35,6 +36,11 @@ const MAX_IDLE_DELETIONS: u8 = 1;
 /// Waits for a key. It is called in the stream's own task, so it must not block.
 pub(crate) trait Watcher: Send + Sync {
     fn tell(self: Arc<Self>, notice: &Notice);
+
+    /// Sends one request to [`check`] its watch of this key, if one is due.
+    fn check(self: Arc<Self>, _: &Key, _: Scope) -> CheckProgress {
+        CheckProgress::NotDue
+    }
 }
 
 #[derive(Default)]
@@ -207,6 +213,16 @@ impl Watches {
     /// Returns whether any watch has started on the present stream.
     fn has_started(&self) -> bool {
         self.lock().watches.values().any(|watch| watch.from.is_some())
+    }
+
+    /// Returns all watchers in the order of their keys: from `first` to the last, and then the earlier ones.
+    pub(crate) fn watchers_from(&self, first: &Key) -> Vec<(Key, Scope, Arc<dyn Watcher>)> {
+        let state = self.lock();
+        let mut all = Vec::new();
+        for (key, watch) in state.watches.range::<Key, _>(first..).chain(state.watches.range::<Key, _>(..first)) {
+            all.extend(watch.watchers.iter().map(|watcher| (key.clone(), watch.scope, watcher.clone())));
+        }
+        all
     }
 
     /// Returns when the next watch has to be closed. What is due but was not done waits for an answer of etcd.

@@ -124,11 +124,15 @@ impl Queue {
             }
         };
         let others = self.older_keys(first).map(|listed| &listed.key).filter(|key| !self.owners.contains_key(*key));
-        // The place's own key takes one operation of the transaction.
-        let most = self.chunk_size(context).max(2) - 1;
+        let most = self.room_beside_own_key(context);
         let mut keys: Vec<Key> = others.filter(|key| has_gap(key)).take(most).cloned().collect();
         keys.push(self.places[&id].key.clone());
         self.read(context, id, Op::Probe(keys));
+    }
+
+    /// Returns how many keys a probe can have beside that of its place.
+    pub(super) fn room_beside_own_key(&self, context: &Context) -> usize {
+        self.chunk_size(context).max(2) - 1
     }
 
     pub(super) fn probed(&mut self, context: &mut Context, asked: &[Key], Listing { at, keys, .. }: Listing) {

@@ -14,10 +14,15 @@ impl Queue {
         if !self.own.contains(watch) || self.waits.read.is_some() {
             return;
         }
-        let predecessors = self.waits.watches.keys().filter(|key| !self.own.contains(key));
+        self.waits.to_poll = self.watched_keys(1);
+    }
+
+    /// Returns the keys that the watches are for, with so many of the oldest `waiters`.
+    pub(super) fn watched_keys(&self, waiters: usize) -> Vec<Key> {
+        let predecessors = self.waits.watches.keys().filter(|key| self.line.created(key).is_some());
         let holders = self.places.values().filter(|place| place.stage == Stage::Holds);
-        let own = holders.chain(self.first().map(|(_, id)| &self.places[&id])).map(|place| &place.key);
-        self.waits.to_poll = predecessors.chain(own).cloned().collect();
+        let waiters = self.waits.places.iter().take(waiters).map(|(_, id)| &self.places[id]);
+        predecessors.chain(holders.chain(waiters).map(|place| &place.key)).cloned().collect()
     }
 
     pub(super) fn send_poll(&mut self, context: &mut Context) {

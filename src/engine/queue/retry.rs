@@ -24,7 +24,7 @@ impl Queue {
         let Some(place) = self.places.get(&id) else { return };
         let is_its_own = |request: &Request| match &request.op {
             Op::Leave { keys, .. } => keys.contains(&place.key),
-            Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) => false,
+            Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::Check(_) | Op::ListOwn(_) => false,
             _ => request.place == id,
         };
         let own = self.requests.values().find(|sent| is_its_own(&sent.request));

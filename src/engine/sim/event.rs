@@ -5,7 +5,7 @@ use super::stream::StreamState;
 use super::world::{CLUSTER_ID, Packet, World};
 use crate::engine::Engine;
 use crate::engine::latency::Distance;
-use crate::engine::messages::{Failure, HandOff, Notice, Op, Reply, WaitMode};
+use crate::engine::messages::{CheckProgress, Failure, HandOff, Notice, Op, Reply, WaitMode};
 use crate::engine::retry_tokens::RetryTokens;
 use crate::name::{Revision, session_key};
 use crate::testing::fake::model::Model;
@@ -40,6 +40,10 @@ pub(in crate::engine) enum Event {
     Refill(usize),
     /// Its watch with this number begins at a member that lags by so many revisions, or tells something.
     Watch(usize, usize, Revision),
+    /// The next message of its watch with this number is lost.
+    Lose(usize, usize),
+    /// It sends up to so many requests of a check.
+    Check(usize, usize),
     Deny(usize),
     /// It closes the watches that nobody needs.
     Tidy(usize),
@@ -90,6 +94,13 @@ impl World {
             Event::Spend(s) => self.sessions[s].retry_tokens = RetryTokens::default(),
             Event::Refill(s) => self.refill(s),
             Event::Watch(s, w, lag) => self.sessions[s].stream.can_advance(w).then(|| self.watch(s, w, lag))?,
+            Event::Lose(s, w) => {
+                let lost = self.sessions[s].stream.watches.get_mut(w)?.undelivered.pop_front()?;
+                self.sessions[s].lost.push(lost);
+                self.sessions[s].is_checked = false;
+                self.ledger.tally.lost += 1;
+            }
+            Event::Check(s, requests) => self.check(s, requests),
             Event::Deny(s) => {
                 self.sessions[s].stream.deny()?;
                 self.ledger.denied.push(s);
@@ -206,7 +217,7 @@ impl World {
             }
             (Event::Fail(_, Failure::Full), _) if puts => Reply::Failed(Failure::Full),
             (Event::Fail(_, failure), None) => {
-                if failure == Failure::Never {
+                if failure == Failure::Never && !matches!(request.op, Op::Check(_)) {
                     self.ledger.denied.push(s);
                 }
                 Reply::Failed(failure)
@@ -221,6 +232,7 @@ impl World {
         self.tell(|| format!("    {s}: reply to {}: {reply:?}", request.id));
         self.note_part(s, &request, &reply);
         if matches!(reply, Reply::Failed(_)) {
+            self.sessions[s].is_checked = false;
             self.report(s, |engine| engine.return_permit(&request));
         }
         let report = if matches!(reply, Reply::Listed(_)) { Self::settle } else { Self::report };
@@ -234,6 +246,21 @@ impl World {
             session.history.reach(session.watched_history, CLUSTER_ID, at);
             session.idle_reads = 0;
             self.pass_notices(s);
+        }
+    }
+
+    fn check(&mut self, s: usize, mut requests: usize) {
+        // A queue sends nothing while its last check has no answer, and only the rest of one that it has begun.
+        let is_whole = requests == usize::MAX && self.packets.is_empty();
+        self.sessions[s].is_checked = is_whole && !self.sessions[s].has_begun_check;
+        self.sessions[s].has_begun_check = !is_whole;
+        for watch in self.sessions[s].stream.watches_of_own_keys() {
+            let mut progress = CheckProgress::SentOneOfMore;
+            while progress == CheckProgress::SentOneOfMore && requests > 0 {
+                requests -= 1;
+                progress = CheckProgress::NotDue;
+                self.settle(s, |engine| progress = engine.check(&watch));
+            }
         }
     }
 
@@ -256,6 +283,7 @@ impl World {
             }
         }
         session.is_unaware = false;
+        session.is_checked = false;
         session.part = None;
         self.report(s, Engine::interrupted);
     }

@@ -23,6 +23,8 @@ pub(in crate::engine) struct Plan {
     pub(in crate::engine) hides_leases: bool,
     /// Watches may begin at a member that lags.
     pub(in crate::engine) lags: bool,
+    /// Watches may lose any of their messages.
+    pub(in crate::engine) loses_messages: bool,
     /// Each with how often it happens in a thousand steps.
     pub(in crate::engine) faults: &'static [(Fault, u32)],
 }
@@ -98,6 +100,7 @@ impl Plan {
             is_direct: false,
             hides_leases: false,
             lags: false,
+            loses_messages: false,
             faults: &[],
         }
     }
@@ -120,12 +123,14 @@ impl Plan {
             is_direct: rng.u8(..3) == 0,
             hides_leases: rng.bool(),
             lags: rng.bool(),
+            loses_messages: false,
             faults: WEATHERS[rng.usize(..WEATHERS.len())],
         };
         if plan.limits.list < Limits::USUAL.list && rng.bool() {
             plan.limits.long = [0, 2][rng.usize(..2)];
             plan.limits.chunk = rng.usize(2..6);
         }
+        plan.loses_messages = rng.u8(..4) == 0;
         plan
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct Tally {
     pub(super) batches: u64,
     not_free: u64,
     key_gone: u64,
+    /// Messages that watches have lost.
+    pub(super) lost: u64,
     pub(super) rewinds: u64,
 }
 
@@ -50,6 +52,7 @@ impl std::ops::AddAssign for Tally {
         self.batches += other.batches;
         self.not_free += other.not_free;
         self.key_gone += other.key_gone;
+        self.lost += other.lost;
         self.rewinds += other.rewinds;
     }
 }
@@ -115,7 +118,7 @@ impl World {
         let died = deletion.expect("an operator took it").at;
         let session = &self.sessions[s];
         let before = self.etcd.store.past(died - 1);
-        let mut undelivered = session.stream.watches.iter().flat_map(|watch| &watch.undelivered);
+        let mut undelivered = session.stream.watches.iter().flat_map(|watch| &watch.undelivered).chain(&session.lost);
         let will_hear = session.stream.state == StreamState::Dead
             || undelivered.any(|(at, keys)| *at == died && keys.contains(&place.key));
         let was_true = self.has_room(place, &before, counts) && cause != Some(Cause::Receipt);

@@ -85,6 +85,10 @@ impl World {
     fn possible(&self, events: &mut Vec<Event>, rng: &mut Rng) {
         self.pending(events, rng);
         if events.is_empty() {
+            let needs_check = |s: &usize| !self.sessions[*s].lost.is_empty() && !self.sessions[*s].is_checked;
+            events.extend((0..self.sessions.len()).filter(needs_check).map(|s| Event::Check(s, usize::MAX)));
+        }
+        if events.is_empty() {
             self.check_quiet();
         }
         for t in 0..self.tasks.len() {
@@ -137,6 +141,9 @@ impl World {
 
     fn fault(&self, rng: &mut Rng) -> Option<Event> {
         use Event::*;
+        if self.plan.loses_messages && rng.u8(..8) == 0 {
+            return self.loss_or_check(rng);
+        }
         let (fault, _) = self.plan.faults.iter().find(|(_, rate)| rng.u32(..1000) < *rate)?;
         let [t, s, p] = [self.tasks.len(), self.sessions.len(), self.packets.len().max(1)].map(|all| rng.usize(..all));
         let events: &[Event] = match fault {
@@ -152,5 +159,14 @@ impl World {
             Fault::Rewind => &[Save, Save, Save, Restore, Restore, RestoreAhead, Wipe],
         };
         rng.choice(events).copied()
+    }
+
+    fn loss_or_check(&self, rng: &mut Rng) -> Option<Event> {
+        let s = rng.usize(..self.sessions.len());
+        let session = &self.sessions[s];
+        if !session.lost.is_empty() && rng.u8(..3) == 0 {
+            return Some(Event::Check(s, rng.usize(1..4)));
+        }
+        rng.choice(0..session.stream.watches.len()).map(|w| Event::Lose(s, w))
     }
 }

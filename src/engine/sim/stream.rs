@@ -85,6 +85,11 @@ impl SimStream {
         self.lingers = false;
     }
 
+    pub(super) fn watches_of_own_keys(&self) -> Vec<Key> {
+        let watchers = self.registry.watchers_from(&Key::default()).into_iter();
+        watchers.filter(|(_, scope, _)| *scope == Scope::Deletions).map(|(key, ..)| key).collect()
+    }
+
     pub(super) fn take_notices(&self) -> Vec<Notice> {
         take(&mut self.inbox.0.lock().unwrap())
     }

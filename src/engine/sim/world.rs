@@ -12,7 +12,7 @@ use super::stream::{SimStream, StreamState};
 use crate::client::history::History;
 use crate::engine::Engine;
 use crate::engine::messages::{
-    End, EngineConfig, Limits, LockRequest, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode,
+    End, EngineConfig, Limits, LockRequest, Op, Output, PlaceEvent, PlaceId, Reply, Request, WaitMode,
 };
 use crate::engine::retry_tokens::RetryTokens;
 use crate::engine::value::{DirectSeal, Value};
@@ -68,6 +68,12 @@ pub(super) struct SimSession {
     /// The last part that it has asked for. It is forgotten if a place enters or the stream breaks.
     pub(super) part: Option<SimPart>,
     pub(super) retry_tokens: RetryTokens,
+    /// The messages that its watches have lost.
+    pub(super) lost: Vec<(Revision, Vec<Key>)>,
+    /// Nothing has happened since it sent a whole check.
+    pub(super) is_checked: bool,
+    /// Its last check may have left keys for the next one.
+    pub(super) has_begun_check: bool,
 }
 
 pub(in crate::engine) struct Task {
@@ -147,6 +153,7 @@ impl World {
         let outcome = change(&mut self.etcd);
         for session in &mut self.sessions {
             session.stream.note(&self.etcd.store.log[before..]);
+            session.is_checked &= self.etcd.store.log.len() == before;
         }
         self.check_writes(before);
         self.check_seals(before);
@@ -279,6 +286,7 @@ impl World {
             output => format!("    {s}: {output:?}"),
         });
         let session = &mut self.sessions[s];
+        session.is_checked &= matches!(&output, Output::Send(request) if matches!(request.op, Op::Check(_)));
         match output {
             Output::Send(request) => {
                 let sent = session.history;

@@ -23,8 +23,7 @@ pub(super) async fn run(core: &Core) {
 
 /// Returns when the last acknowledged renewal was sent, if only the watches fail.
 fn renewed_without_watch(core: &Core) -> Option<Moment> {
-    let is_in_trouble = core.outage.lasts() || core.recovery.lasts() || !core.health.borrow().is_safe();
-    if is_in_trouble || core.watches.has_started() {
+    if !core.is_untroubled() || core.watches.has_started() {
         return None;
     }
     core.present_lease().map(|lease| lease.sent())

@@ -1,0 +1,65 @@
+//! Checks the watches by reads, because etcd can lose an event while its stream passes every test.
+//!
+//! 1. A *round* begins once per TTL, by the clock. Silence would be no sign: other keys can keep a watch busy.
+//! 2. It sends [`REQUESTS_PER_ROUND`] at most. The next round goes on where it has stopped, so all get their turn.
+//! 3. It is left out while the [`poll`](super::poll) reads instead. As for that, etcd must have acknowledged a renewal
+//!    in the last half of a TTL, and the lease must be safe.
+//! 4. A request that fails is dropped. No caller hears of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+
+use crate::clock::Moment;
+use crate::engine::messages::CheckProgress;
+use crate::error::{CallError, Verdict};
+use crate::name::Key;
+use crate::session::core::Core;
+
+const REQUESTS_PER_ROUND: usize = 32;
+
+/// A round begins so long before a whole number of TTLs has passed. A user's test on a paused clock acts at round
+/// times, and a check must not use up the fault that it prepares then.
+const ROUND_LEAD: Duration = Duration::from_millis(263);
+
+pub(super) async fn run(core: &Arc<Core>) {
+    let mut rounds = interval_at(Instant::now() + core.ttl.saturating_sub(ROUND_LEAD), core.ttl);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut next = Key::default();
+    loop {
+        rounds.tick().await;
+        let is_renewed = core.present_lease().is_some_and(|lease| Moment::now().since(lease.sent()) < lease.ttl / 2);
+        if is_renewed && core.is_untroubled() && core.watches.has_started() {
+            next = send_round(core, next);
+        }
+    }
+}
+
+/// Gives each watcher its turn, from the watch of the key `first` on. Returns where the next round begins.
+fn send_round(core: &Core, first: Key) -> Key {
+    let mut left = REQUESTS_PER_ROUND;
+    for (key, scope, watcher) in core.watches.watchers_from(&first) {
+        loop {
+            if left == 0 {
+                return key;
+            }
+            let progress = watcher.clone().check(&key, scope);
+            left -= usize::from(progress != CheckProgress::NotDue);
+            if progress != CheckProgress::SentOneOfMore {
+                break;
+            }
+        }
+    }
+    first
+}
+
+impl Core {
+    /// Drops a request of a check that has failed. If its token has expired, the next check gets a new one.
+    pub(in crate::session) async fn drop_check(&self, error: &CallError) {
+        tracing::debug!(%error, "a check failed");
+        if error.verdict() == Verdict::Reauthenticate {
+            let _ = self.reauthenticate().await;
+        }
+    }
+}
