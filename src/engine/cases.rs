@@ -65,6 +65,27 @@ fn places_of_one_session_hand_over_without_etcd_and_share_their_deletions() {
 }
 
 #[test]
+fn a_lock_does_not_wait_for_the_deletion_of_a_waiter_of_its_session_that_has_given_up() {
+    for (tasks, holds) in [
+        (&[Rule::MUTEX; 3], true),
+        (&[Rule::MUTEX, Rule::MUTEX, Rule::ELECTION], false),
+        (&[Rule::MUTEX, Rule::ELECTION, Rule::MUTEX], false),
+    ] {
+        let mut world = queued(Plan::calm(tasks, 1));
+        play(&mut world, &[Release(1, AtOnce), Release(0, AtOnce)]);
+        assert_eq!(world.holds(2), holds, "{tasks:?}");
+    }
+}
+
+/// It would let the next session pass the holder.
+#[test]
+fn a_waiter_that_gives_up_gives_no_receipt() {
+    let mut world = queued(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX; 3], 3) });
+    play(&mut world, &[Release(1, AtOnce)]);
+    assert!(world.apply(Receipt(2)).is_none());
+}
+
+#[test]
 fn a_receipt_grants_without_etcd() {
     let mut world = queued(Plan { is_direct: true, ..Plan::calm(&[Rule::MUTEX; 8], 8) });
     for t in 1..8 {

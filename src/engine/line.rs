@@ -36,7 +36,7 @@ type Keys = BTreeSet<(Revision, Key)>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Row {
     Lane(Lane),
-    /// The session's own keys whose holders have handed over. Only candidates wait for them.
+    /// The session's own keys whose places have handed over. Only candidates wait for them.
     HandedOver,
 }
 
@@ -108,9 +108,9 @@ impl Line {
         }
     }
 
-    /// The holder of this key has handed over.
+    /// The holder of this key has handed over, or its waiter has given up.
     pub(super) fn hand_off(&mut self, key: &Key) {
-        let known = self.index.get_mut(key).expect("the line has the key of every holder");
+        let known = self.index.get_mut(key).expect("the line has the key of every place that has entered");
         let entry = (known.listed.created, key.clone());
         let before = replace(&mut known.row, Row::HandedOver);
         self.row_mut(before).remove(&entry);

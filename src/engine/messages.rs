@@ -45,6 +45,9 @@ pub(crate) struct Limits {
     pub(crate) list: usize,
     /// A queue with more keys is long: its waiters list parts of it.
     pub(crate) long: usize,
+    /// A session lists a long queue whole if it has so many waiters there, and one of so many keys is theirs. So no
+    /// more sessions than that do it.
+    pub(crate) many: usize,
     /// How many keys a request deletes or probes. etcd allows 128 operations.
     pub(crate) chunk: usize,
     /// How many requests are on their way, apart from deletions and checks. Each takes 16 kB, and more do not make etcd
@@ -57,7 +60,8 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) const USUAL: Self = Self { list: 48, long: 256, chunk: 100, in_flight_permits: 64, rewrite_pause: 36 };
+    pub(crate) const USUAL: Self =
+        Self { list: 48, long: 256, many: 16, chunk: 100, in_flight_permits: 64, rewrite_pause: 36 };
 }
 
 /// What a caller asks for.

@@ -160,7 +160,7 @@ struct Facts {
     others_gone_at: Revision,
     /// A key that may be on the session's lease was gone at this revision. The lease may have ended then.
     lease_doubted_at: Revision,
-    /// A key of the session whose holder had handed over was gone at this revision. Only candidates wait for such keys.
+    /// A key of the session whose place had handed over was gone at this revision. Only candidates wait for such keys.
     /// For them this counts like both of the revisions above.
     handed_over_gone_at: Revision,
     /// The session's lease had a key at this revision, so it had not ended.

@@ -23,7 +23,7 @@ use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use self::state::{DriverState, RunningEngine};
+use self::state::{CallerId, DriverState, GivenUp, RunningEngine};
 use self::view::{PlaceView, Progress, Status};
 use super::core::Core;
 use super::direct::handover::SealedKey;
@@ -151,8 +151,9 @@ impl Core {
             self.release(place, HandOff::AtOnce);
             return share_woken_task();
         }
+        let given_up = GivenUp { place: place.clone(), by: CallerId::current() };
         self.report_under(Some(&place.lease), |running| {
-            running.given_up.entry(name.as_str().into()).or_default().push_back(place.clone());
+            running.given_up.entry(name.as_str().into()).or_default().push_back(given_up);
             running.given_up_until = self.spare.is_some().then(|| Instant::now() + TAKE_OVER_TIMEOUT);
         });
         // This task runs on the caller's thread, when the caller waits. If the caller blocks, a tick comes first.
@@ -167,20 +168,21 @@ impl Core {
         self.report(|running| running.lease.id == lease_of(kv) && !running.engine.has_created(kv.key())) == Some(true)
     }
 
-    /// Returns a place for the same lock request that an earlier call has just given up.
+    /// Returns a place for the same lock request that an earlier call of the same task has just given up.
     pub(super) fn take_over(&self, lock_request: &LockRequest) -> Option<Arc<PlaceView>> {
-        let fits = |place: &Arc<PlaceView>| {
+        let fits = |GivenUp { place, by }: &GivenUp| {
             let may_be_lost =
                 place.status().progress == Progress::Asked && place.taken.elapsed() > LOST_REQUEST_THRESHOLD;
             let is_same = place.lock_request.rule == lock_request.rule && place.lock_request.mode == lock_request.mode;
-            is_same
+            *by == CallerId::current()
+                && is_same
                 && !may_be_lost
                 && place.status().ended.is_none()
                 && Value::asks_the_same(&place.lock_request.value, &lock_request.value)
         };
         let mut state = self.driver_state();
         let given_up = state.running.as_mut()?.given_up.get_mut(lock_request.name.as_str())?;
-        given_up.remove(given_up.iter().position(fits)?)
+        given_up.remove(given_up.iter().position(fits)?).map(|given_up| given_up.place)
     }
 
     /// A reply to a transaction of the holder has shown that its key is gone.

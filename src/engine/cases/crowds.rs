@@ -38,6 +38,20 @@ fn a_waiter_that_does_not_know_the_length_lists_parts_first() {
     assert!(world.holds(1));
 }
 
+/// With parts, a waiter that gives up soon would never hear that the lock is not free.
+#[test]
+fn a_session_with_many_of_the_waiters_lists_a_long_queue_once_for_all() {
+    let lists_all = |tasks, sessions, many| {
+        let limits = Limits { list: 2, long: 2, many, ..Limits::USUAL };
+        let mut world = queued(Plan { limits, ..Plan::calm(tasks, sessions) });
+        play(&mut world, &[Break(1), Mend(1)]);
+        matches!(sent(&world)[..], [Op::List(Selection { until: i64::MAX, .. })])
+    };
+    assert!(lists_all(&[Rule::MUTEX; 9], 3, 3));
+    assert!(!lists_all(&[Rule::MUTEX; 12], 4, 3), "it has less than a third of the keys");
+    assert!(!lists_all(&[Rule::MUTEX; 4], 2, 3), "it has fewer than three waiters");
+}
+
 /// etcd's `--max-txn-ops` may be lower than usual.
 #[test]
 fn a_probe_that_is_refused_is_split() {

@@ -12,6 +12,8 @@
 //! 6. A request that creates a key is larger than one that only deletes it. So if that deletion is too large for an
 //!    etcd with a lowered limit, no late request can create the key. Without this rule, the deletion would be refused
 //!    for a TTL, and the session would give up all its locks.
+//! 7. A waiter that gives up has never held, so no write of it can find its key. It hands over in memory, as a holder
+//!    does. It gives no receipt, because that would cover the older keys, too.
 
 use std::mem::take;
 
@@ -45,10 +47,10 @@ impl Context {
 impl Queue {
     pub(in crate::engine) fn release(&mut self, context: &mut Context, id: PlaceId, hand_off: HandOff) {
         let Some(place) = self.places.get(&id).filter(|place| place.stage != Stage::Ended) else { return };
-        if place.stage == Stage::Holds && hand_off == HandOff::AtOnce && place.rule.hands_over() {
+        if place.stage != Stage::Enters && hand_off == HandOff::AtOnce && place.rule.hands_over() {
             self.line.hand_off(&place.key);
             self.facts.cause = Some(Cause::Memory);
-            if place.rule.gives_receipts() && !place.may_reappear {
+            if place.stage == Stage::Holds && place.rule.gives_receipts() && !place.may_reappear {
                 context.tell(id, PlaceEvent::HandedOver);
             }
         }

@@ -14,6 +14,8 @@
 //! 5. If thousands of sessions ask at once, a queue is short when a place enters, and long when etcd serves its next
 //!    read. So a place that [arrives](super::Facts::arriving) lists the queue as it was when it entered: etcd then
 //!    reads only the older keys. For the same reason it probes, however short the queue seems.
+//! 6. A session with [many](crate::engine::messages::Limits::many) of the waiters lists no parts. One list of all keys
+//!    serves them all. With parts, each new first waiter would begin anew, and might give up before the last one.
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
@@ -30,6 +32,12 @@ impl Queue {
         self.facts.length_is_doubted || self.facts.length > context.config.limits.long
     }
 
+    fn has_many_waiters(&self, context: &Context) -> bool {
+        let many = context.config.limits.many;
+        let waiters = self.waits.places.len();
+        waiters >= many && waiters * many >= self.facts.length
+    }
+
     /// Returns whether a list of all keys has reached up to a place.
     pub(super) fn is_listed(&self, (created, id): (Revision, PlaceId)) -> bool {
         self.line.complete_for(self.places[&id].rule).until >= created - 1
@@ -42,7 +50,7 @@ impl Queue {
 
     /// Returns the digits of the part that a place lists next, or `None` if it lists all keys.
     pub(super) fn next_part(&self, context: &Context, first @ (_, id): (Revision, PlaceId)) -> Option<usize> {
-        if !self.is_long(context) || self.is_listed(first) {
+        if !self.is_long(context) || self.is_listed(first) || self.has_many_waiters(context) {
             return None;
         }
         match self.last_part(id) {

@@ -140,7 +140,7 @@ impl Queue {
     fn surely_exists(&self, id: PlaceId) -> bool {
         let Place { key, rule, .. } = &*self.places[&id];
         let facts = &self.facts;
-        // Only a candidate waits until a key is deleted whose holder has handed over.
+        // Only a candidate waits until a key is deleted whose place has handed over.
         let handed_over_gone_at = if rule.hands_over() { 0 } else { facts.handed_over_gone_at };
         let lease_doubted_at = facts.lease_doubted_at.max(handed_over_gone_at);
         let others_gone_at = facts.others_gone_at.max(handed_over_gone_at);

@@ -172,12 +172,13 @@ impl World {
     fn of_place(&mut self, t: usize, event: Event) -> Option<()> {
         let (s, id, place) = self.place_of(t)?;
         let key = place.key.clone();
-        let held = place.created.filter(|_| place.is_granted);
+        let created = place.created;
+        let held = created.filter(|_| place.is_granted);
         match event {
             Event::Release(_, hand_off) => {
                 let gives =
                     hand_off == HandOff::AtOnce && self.tasks[t].lock_request.rule.kind != crate::kind::Kind::Election;
-                self.ledger.given.extend(held.filter(|_| gives).map(|created| (key.clone(), created)));
+                self.ledger.given.extend(created.filter(|_| gives).map(|created| (key.clone(), created)));
                 self.ledger.released = Some((s, id));
                 self.report(s, |engine| engine.release(id, &key, hand_off));
             }

@@ -131,6 +131,7 @@ impl Plan {
             plan.limits.chunk = rng.usize(2..6);
         }
         plan.loses_messages = rng.u8(..4) == 0;
+        plan.limits.many = [2, Limits::USUAL.many][rng.usize(..2)];
         plan
     }
 }

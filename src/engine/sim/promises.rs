@@ -14,7 +14,7 @@ use crate::testing::fake::store::{Record, Records};
 pub(super) struct Ledger {
     /// An operator has deleted these, or has revoked their lease.
     pub(super) taken: Vec<(Key, Revision)>,
-    /// The holders of these have handed over, or a receipt covers them.
+    /// The holders of these have handed over, their waiters have given up, or a receipt covers them.
     pub(super) given: Vec<(Key, Revision)>,
     /// A rewind has brought these back.
     pub(super) revived: Vec<(Key, Revision)>,

@@ -4,8 +4,10 @@ use std::collections::{HashMap, VecDeque};
 use std::mem::take;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
 use std::sync::{Arc, Mutex};
+use std::thread::{self, ThreadId};
 
 use tokio::sync::Notify;
+use tokio::task;
 use tokio::time::Instant;
 
 use super::view::PlaceView;
@@ -62,11 +64,30 @@ pub(crate) struct RunningEngine {
     pub(crate) engine: Engine,
     pub(crate) views: HashMap<PlaceId, Arc<PlaceView>>,
     pub(crate) questions: HashMap<Key, Question>,
-    /// Waiters whose callers have just given up, by their names. New calls can take them over until a task releases
-    /// them.
-    pub(crate) given_up: HashMap<Box<str>, VecDeque<Arc<PlaceView>>>,
+    /// Waiters whose callers have just given up, by their names. The same callers can take them over until a task
+    /// releases them.
+    pub(crate) given_up: HashMap<Box<str>, VecDeque<GivenUp>>,
     /// No tick releases them before this time.
     pub(crate) given_up_until: Option<Instant>,
+}
+
+/// A place, and who has given it up. Anybody else who took it over would pass the waiters that have asked meanwhile.
+pub(crate) struct GivenUp {
+    pub(super) place: Arc<PlaceView>,
+    pub(super) by: CallerId,
+}
+
+/// A task, or outside a task a thread.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallerId {
+    Task(task::Id),
+    Thread(ThreadId),
+}
+
+impl CallerId {
+    pub(super) fn current() -> Self {
+        task::try_id().map_or_else(|| Self::Thread(thread::current().id()), Self::Task)
+    }
 }
 
 impl RunningEngine {
@@ -94,14 +115,14 @@ impl RunningEngine {
 
     /// Releases the places that nobody has taken over.
     pub(super) fn release_given_up(&mut self) {
-        for place in take(&mut self.given_up).into_values().flatten() {
+        for GivenUp { place, .. } in take(&mut self.given_up).into_values().flatten() {
             self.engine.release(place.id, &place.key, HandOff::AtOnce);
         }
     }
 
     /// Does the same for one name.
     pub(super) fn release_given_up_of(&mut self, name: &Name) {
-        for place in self.given_up.remove(name.as_str()).into_iter().flatten() {
+        for GivenUp { place, .. } in self.given_up.remove(name.as_str()).into_iter().flatten() {
             self.engine.release(place.id, &place.key, HandOff::AtOnce);
         }
     }
