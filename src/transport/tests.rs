@@ -31,6 +31,9 @@ use crate::{Endpoints as _, Error, Session, connect_options};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
+/// A look-up that takes longer than the check for separate etcds.
+const SLOW: Duration = Duration::from_millis(1_200);
+
 fn addresses(etcd: &Etcd) -> Vec<SocketAddr> {
     etcd.endpoints().iter().map(|endpoint| endpoint.parse().expect("an address")).collect()
 }
@@ -128,7 +131,6 @@ fn changing_name_server(answer: &watch::Sender<(Duration, Option<Vec<SocketAddr>
 
 #[tokio::test]
 async fn a_name_of_separate_etcds_is_refused_until_it_is_corrected_also_if_its_look_up_is_slow_or_fails() {
-    const SLOW: Duration = Duration::from_millis(1_200);
     let (one, other) = tokio::try_join!(Etcd::start(), Etcd::start()).unwrap();
     let both = [addresses(&one), addresses(&other)].concat();
     let answer = watch::Sender::new((Duration::ZERO, Some(both.clone())));
@@ -172,6 +174,49 @@ async fn a_look_up_that_ends_within_the_check_overrules_the_last_addresses() {
         answer.send_replace((Duration::from_millis(400), corrected));
         open().await.unwrap().close().await.unwrap();
     }
+}
+
+/// Lets what the name server has said so far become too old for the check.
+async fn age_look_ups() {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(10)).await;
+    tokio::time::resume();
+}
+
+/// Another etcd has got the address. If it refused the question for the lease, it would get the password.
+#[tokio::test]
+async fn an_address_that_a_name_had_long_ago_is_asked_nothing() {
+    let (one, other) = tokio::try_join!(Etcd::start(), Etcd::start()).unwrap();
+    let (own, both) = (addresses(&one), [addresses(&one), addresses(&other)].concat());
+    for next in [(Duration::from_millis(400), Some(own.clone())), (SLOW, Some(own.clone())), (Duration::ZERO, None)] {
+        let answer = watch::Sender::new((Duration::ZERO, Some(own.clone())));
+        let (transport, client) = connect(&["etcd.example:2379"], changing_name_server(&answer)).await;
+        put(&client).await;
+        answer.send_replace((Duration::ZERO, Some(both.clone())));
+        transport.route.names.resolve(&link(&transport).endpoint, Earlier::Useless).await.unwrap();
+        answer.send_replace(next.clone());
+        age_look_ups().await;
+        let session = Session::builder(client).ttl(LIMIT).patience(LIMIT).open().await.unwrap();
+        assert_eq!(other.metric(0, "grpc_server_started_total", "LeaseTimeToLive").await.unwrap(), 0.0, "{next:?}");
+        session.close().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn separate_etcds_are_refused_at_the_start_behind_a_slow_name_and_later_behind_a_quick_one() {
+    let (one, other) = tokio::try_join!(Etcd::start(), Etcd::start()).unwrap();
+    let both = [addresses(&one), addresses(&other)].concat();
+    let answer = watch::Sender::new((SLOW, Some(both.clone())));
+    let transport = transport(changing_name_server(&answer));
+    let client = open(transport.clone(), Some(LIMIT)).await.unwrap().client;
+    let open = async || Session::builder(client.clone()).ttl(LIMIT).patience(LIMIT).open().await;
+    assert_matches!(open().await, Err(Error::InvalidOption { reason, .. }) if reason.contains("separate etcds"));
+
+    // The first check has begun a slow look-up. It has to end before it can age.
+    answer.send_replace((Duration::ZERO, Some(both)));
+    transport.route.names.resolve(&link(&transport).endpoint, Earlier::Useless).await.unwrap();
+    age_look_ups().await;
+    assert_matches!(open().await, Err(Error::InvalidOption { reason, .. }) if reason.contains("separate etcds"));
 }
 
 /// `localhost` has an address in each family, and etcd usually listens at one.

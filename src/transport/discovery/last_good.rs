@@ -15,7 +15,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait if there is none.
 const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// If nobody was waiting when an attempt ended, the next caller within this time gets its outcome.
+/// For so long, an outcome says something about now. If nobody was waiting when an attempt ended, the next caller
+/// within this time gets its outcome.
 const OUTCOME_RETENTION: Duration = Duration::from_secs(10);
 
 /// Runs one attempt at a time, since each one that hangs takes a thread, and keeps the last success.
@@ -24,7 +25,8 @@ pub(crate) struct LastGood<T, E> {
 }
 
 struct State<T, E> {
-    last: Option<T>,
+    /// The last success, and when it came.
+    last: Option<(T, Instant)>,
     /// It is under way, or nobody has got its outcome yet.
     attempt: Option<Attempt<T, E>>,
 }
@@ -59,7 +61,13 @@ where
     E: From<io::Error> + Send + Sync + 'static,
 {
     pub(crate) fn last(&self) -> Option<T> {
-        self.state().last.clone()
+        self.state().last.clone().map(|(value, _)| value)
+    }
+
+    /// Returns the last success, unless it is too old to say anything about now.
+    pub(crate) fn recent(&self) -> Option<T> {
+        let (value, at) = self.state().last.clone()?;
+        (at.elapsed() < OUTCOME_RETENTION).then_some(value)
     }
 
     /// Waits for the outcome of the present attempt, or of a new one. Returns an error only if there is no success to
@@ -76,7 +84,7 @@ where
         let last = self.last().filter(|_| earlier == Earlier::Usable);
         let limit = if last.is_some() { REFRESH_TIMEOUT } else { FIRST_ATTEMPT_TIMEOUT };
         let found = match timeout(limit, self.attempt(begin)).await {
-            Ok((found, _)) => self.take(found),
+            Ok((found, at)) => self.take(found, at),
             Err(_) => Err(Arc::new(io::Error::new(io::ErrorKind::TimedOut, TooLong(what.to_owned(), limit)).into())),
         };
         match (found, last) {
@@ -95,11 +103,11 @@ where
         self.attempt(begin).await.0.is_ok()
     }
 
-    fn take(&self, found: Result<T, Arc<E>>) -> Result<T, Arc<E>> {
+    fn take(&self, found: Result<T, Arc<E>>, at: Instant) -> Result<T, Arc<E>> {
         let mut state = self.state();
         state.attempt.take_if(|attempt| attempt.peek().is_some());
         if let Ok(value) = &found {
-            state.last = Some(value.clone());
+            state.last = Some((value.clone(), at));
         }
         found
     }
@@ -126,7 +134,7 @@ where
         {
             state.attempt = None;
             if let Ok(value) = found {
-                state.last = Some(value);
+                state.last = Some((value, at));
             }
         }
         state

@@ -7,8 +7,9 @@
 //! 3. The proof is that another endpoint does not know the lease, and that the member afterwards still does. A lease
 //!    that has ended is unknown everywhere. No error proves anything.
 //! 4. One name can stand for several etcds. So the [`siblings`] of the member's address count like endpoints.
-//! 5. A look-up can take longer than the whole check. So the last addresses of a name are asked meanwhile. Their answer
-//!    counts unless the look-up shows in time that they have changed.
+//! 5. A look-up can take longer than the whole check. So the recent addresses of a name are asked meanwhile. Their
+//!    answer counts unless the look-up shows in time that they have changed.
+//! 6. Older addresses are not dialled. Another etcd may have got one, and would see the password.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -94,7 +95,7 @@ impl Route {
         answer_of_all(endpoints.iter().map(ask).collect()).await
     }
 
-    /// Asks the addresses that `endpoint` has now, or else its last ones.
+    /// Asks the addresses that `endpoint` has now, or else its recent ones.
     async fn ask_endpoint(
         &self,
         endpoint: &Endpoint,
@@ -105,16 +106,18 @@ impl Route {
             let answer = timeout_at(question.until, self.ask_addresses(addresses, endpoint, options, question)).await;
             answer.unwrap_or(LeaseAnswer::Nothing)
         };
-        let last = self.names.last_addresses(endpoint.uri());
+        let recent = self.names.recent_addresses(endpoint.uri());
         let unless_changed = async {
             match timeout_at(question.until, self.names.resolve(endpoint.uri(), Earlier::Useless)).await {
-                Ok(Ok(Outcome::New(found))) if BTreeSet::from_iter(&found) != BTreeSet::from_iter(&last) => Err(found),
+                Ok(Ok(Outcome::New(found))) if BTreeSet::from_iter(&found) != BTreeSet::from_iter(&recent) => {
+                    Err(found)
+                }
                 // The name of another endpoint may have been deleted to correct the set-up.
-                Ok(Err(_)) if !last.contains(&question.link.at) => Err(Vec::new()),
+                Ok(Err(_)) if !recent.contains(&question.link.at) => Err(Vec::new()),
                 _ => Ok(()),
             }
         };
-        match try_join(ask(last.clone()).map(Ok), unless_changed).await {
+        match try_join(ask(recent.clone()).map(Ok), unless_changed).await {
             Ok((answer, ())) => answer,
             Err(changed) => ask(changed).await,
         }

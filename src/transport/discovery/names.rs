@@ -85,6 +85,12 @@ impl Names {
         self.addresses(&host, port).last().unwrap_or_default()
     }
 
+    /// Returns the last addresses only if their look-up is recent. Older ones may belong to somebody else by now.
+    pub(super) fn recent_addresses(&self, endpoint: &Uri) -> Vec<SocketAddr> {
+        let (host, port) = host_and_port(endpoint);
+        self.addresses(&host, port).recent().unwrap_or_default()
+    }
+
     /// Masks the host of `endpoint` in the error of a certificate that is for another name.
     pub(crate) fn mask(&self, status: Status, endpoint: &Uri) -> Status {
         let (host, _) = host_and_port(endpoint);
