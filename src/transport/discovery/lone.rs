@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use etcd_client::{Client, ConnectOptions, Error};
-use futures_util::future::{FutureExt as _, try_join};
+use futures_util::future::{FutureExt as _, join};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::Endpoint;
@@ -48,6 +48,16 @@ enum LeaseAnswer {
     /// The member with this name does not know it.
     Unknown(String),
     Nothing,
+}
+
+/// What a new look-up says of the recent addresses of a name.
+#[derive(Clone)]
+enum NameNews {
+    /// The look-up confirms them, or says nothing in time.
+    Unchanged,
+    Changed(Vec<SocketAddr>),
+    /// The name of another endpoint cannot be resolved. It may have been deleted to correct the set-up.
+    Deleted,
 }
 
 impl Route {
@@ -107,19 +117,22 @@ impl Route {
             answer.unwrap_or(LeaseAnswer::Nothing)
         };
         let recent = self.names.recent_addresses(endpoint.uri());
-        let unless_changed = async {
-            match timeout_at(question.until, self.names.resolve(endpoint.uri(), Earlier::Useless)).await {
-                Ok(Ok(Outcome::New(found))) if BTreeSet::from_iter(&found) != BTreeSet::from_iter(&recent) => {
-                    Err(found)
-                }
-                // The name of another endpoint may have been deleted to correct the set-up.
-                Ok(Err(_)) if !recent.contains(&question.link.at) => Err(Vec::new()),
-                _ => Ok(()),
+        let news = self.look_up_again(endpoint, &recent, question).shared();
+        tokio::select! {
+            biased;
+            NameNews::Changed(found) = news.clone() => ask(found).await,
+            NameNews::Deleted = news.clone() => LeaseAnswer::Nothing,
+            (answer, NameNews::Unchanged) = join(ask(recent.clone()), news) => answer,
+        }
+    }
+
+    async fn look_up_again(&self, endpoint: &Endpoint, recent: &[SocketAddr], question: LeaseQuestion<'_>) -> NameNews {
+        match timeout_at(question.until, self.names.resolve(endpoint.uri(), Earlier::Useless)).await {
+            Ok(Ok(Outcome::New(found))) if BTreeSet::from_iter(&found) != BTreeSet::from_iter(recent) => {
+                NameNews::Changed(found)
             }
-        };
-        match try_join(ask(recent.clone()).map(Ok), unless_changed).await {
-            Ok((answer, ())) => answer,
-            Err(changed) => ask(changed).await,
+            Ok(Err(_)) if !recent.contains(&question.link.at) => NameNews::Deleted,
+            _ => NameNews::Unchanged,
         }
     }
 
