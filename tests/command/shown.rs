@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use super::cli::{code, json_of, output, refusal};
 use crate::common::command::{Running, program, tenure};
+use crate::common::mesh::{LeaseTime, Mesh};
 use crate::common::{LONG, TestResult, World, equals, get, on_etcd, soon, tools, until};
 use serde_json::{Value, json};
 use tenure::etcd_client::{PutOptions, Txn, TxnOp};
@@ -52,6 +53,48 @@ pub(crate) async fn serve(world: &World, flags: &[&str]) -> TestResult<(Running,
 
 pub(crate) async fn is_served(address: &str, path: &str, text: &str) {
     until(text, async || get(address, path).await.is_ok_and(|page| page.contains(text))).await;
+}
+
+/// Returns the row that `tenure show name` prints with `flag`, with one space between the words.
+async fn row_of_holder(world: &World, flag: &str) -> TestResult<String> {
+    let table = String::from_utf8(output(tenure(world, &[flag, "show", "name"])).await?.stdout)?;
+    Ok(table.lines().nth(1).ok_or("it has a row")?.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// If etcd fails to revoke an expired lease, it tells a negative time. The key then blocks its queue.
+#[tokio::test]
+async fn an_overdue_lease_has_no_time_left_and_is_a_finding() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let _guard = session.mutex("name").lock().await?;
+        let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+        let flag = format!("--endpoints={}", mesh.endpoint);
+        for remaining in [-1, -30] {
+            mesh.tell_of_leases(LeaseTime { granted: 10, remaining });
+            let row = row_of_holder(world, &flag).await?;
+            assert!(row.contains(&format!("{:x} 0s of 10s", session.lease_id())), "{row}");
+        }
+        let (_server, address) = serve(world, &[&flag]).await?;
+        is_served(&address, "/metrics", "tenure_cluster_findings 1").await;
+        Ok(session.close().await?)
+    })
+    .await
+}
+
+/// The lease has ended between the read of its key and the question for its time.
+#[tokio::test]
+async fn a_lease_that_is_gone_has_no_time() -> TestResult {
+    on_etcd(async |world: &World| {
+        let session = world.session().await?;
+        let _guard = session.mutex("name").lock().await?;
+        let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+        let gone = world.client().lease_time_to_live(1, None).await?;
+        mesh.tell_of_leases(LeaseTime { granted: gone.granted_ttl(), remaining: gone.ttl() });
+        let row = row_of_holder(world, &format!("--endpoints={}", mesh.endpoint)).await?;
+        assert!(row.contains(&format!("{:x} -", session.lease_id())), "{row}");
+        Ok(session.close().await?)
+    })
+    .await
 }
 
 #[tokio::test]

@@ -15,7 +15,9 @@ use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::serve::ListenerExt as _;
 use bytes::{Bytes, BytesMut};
-use etcd_client::proto::{PbMemberListResponse, PbRangeRequest, PbTxnOpRequest, PbTxnRequest, PbWatchResponse};
+use etcd_client::proto::{
+    PbLeaseTimeToLiveResponse, PbMemberListResponse, PbRangeRequest, PbTxnOpRequest, PbTxnRequest, PbWatchResponse,
+};
 use etcd_client::{Txn, TxnOp};
 use futures_util::{FutureExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
@@ -36,6 +38,8 @@ pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+
+pub(crate) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 
 /// gRPC puts five bytes before each message.
 const PREFIX: usize = 5;
@@ -122,6 +126,13 @@ impl Sickness {
     }
 }
 
+/// What etcd says of a lease, in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseTime {
+    pub(crate) granted: i64,
+    pub(crate) remaining: i64,
+}
+
 /// Decides for each request whether the proxy answers it.
 type Plan = Box<dyn FnMut(&Request) -> Option<(Says, Fate)> + Send>;
 
@@ -144,6 +155,8 @@ struct Sidecar {
     /// The addresses that the member seems to advertise, if not its own.
     advertised: Mutex<Vec<String>>,
     has_advertised: AtomicBool,
+    /// What it says instead of etcd, if somebody asks for the time of a lease.
+    lease_time: Mutex<Option<LeaseTime>>,
     swallows_events: AtomicBool,
     /// How many responses with events it has swallowed.
     swallowed: AtomicUsize,
@@ -164,6 +177,7 @@ impl Mesh {
             sickness: watch::Sender::default(),
             advertised: Mutex::default(),
             has_advertised: AtomicBool::new(false),
+            lease_time: Mutex::default(),
             swallows_events: AtomicBool::new(false),
             swallowed: AtomicUsize::new(0),
         });
@@ -213,6 +227,11 @@ impl Mesh {
         *self.sidecar.advertised.lock().expect("nobody panics") = urls;
     }
 
+    /// Lets every lease seem to have this time.
+    pub(crate) fn tell_of_leases(&self, time: LeaseTime) {
+        *self.sidecar.lease_time.lock().expect("nobody panics") = Some(time);
+    }
+
     /// Returns whether somebody has asked for the members.
     pub(crate) fn has_advertised(&self) -> bool {
         self.sidecar.has_advertised.load(Ordering::SeqCst)
@@ -250,6 +269,7 @@ async fn serve(State(sidecar): State<Arc<Sidecar>>, request: Request) -> Respons
         return match kind {
             Some(kind) => forward_unless_sick(&sidecar, kind, request).await,
             None if request.uri().path() == MEMBER_LIST => list_members(&sidecar, request).await,
+            None if request.uri().path() == TIME_TO_LIVE => time_to_live(&sidecar, request).await,
             None => forward(&sidecar, request).await,
         };
     };
@@ -379,16 +399,34 @@ async fn list_members(sidecar: &Sidecar, request: Request) -> Response {
     if advertised.is_empty() {
         return response;
     }
+    rewrite(response, |list: &mut PbMemberListResponse| {
+        for member in &mut list.members {
+            member.client_ur_ls.clone_from(&advertised);
+        }
+        sidecar.has_advertised.store(true, Ordering::SeqCst);
+    })
+    .await
+}
+
+async fn time_to_live(sidecar: &Sidecar, request: Request) -> Response {
+    let response = forward(sidecar, request).await;
+    let Some(time) = *sidecar.lease_time.lock().expect("nobody panics") else { return response };
+    rewrite(response, |reply: &mut PbLeaseTimeToLiveResponse| {
+        reply.granted_ttl = time.granted;
+        reply.ttl = time.remaining;
+    })
+    .await
+}
+
+/// Changes the one message of a response.
+async fn rewrite<M: prost::Message + Default>(response: Response, change: impl FnOnce(&mut M)) -> Response {
     let (head, body) = response.into_parts();
     let body = body.collect().await.unwrap_or_default();
     let trailers = body.trailers().cloned();
-    let mut list = PbMemberListResponse::decode(body.to_bytes().get(PREFIX..).unwrap_or_default()).unwrap_or_default();
-    for member in &mut list.members {
-        member.client_ur_ls.clone_from(&advertised);
-    }
-    sidecar.has_advertised.store(true, Ordering::SeqCst);
-    let length = u32::try_from(list.encoded_len()).expect("it is short");
-    let message = Bytes::from([&[0][..], &length.to_be_bytes(), &list.encode_to_vec()].concat());
+    let mut reply = M::decode(body.to_bytes().get(PREFIX..).unwrap_or_default()).unwrap_or_default();
+    change(&mut reply);
+    let length = u32::try_from(reply.encoded_len()).expect("it is short");
+    let message = Bytes::from([&[0][..], &length.to_be_bytes(), &reply.encode_to_vec()].concat());
     Response::from_parts(head, axum::body::Body::new(Full::new(message).with_trailers(ready(trailers.map(Ok)))))
 }
 

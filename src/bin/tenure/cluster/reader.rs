@@ -230,14 +230,15 @@ impl Reader {
     }
 
     /// Returns the TTL of a lease and the remaining time, or `None` if the lease is gone or the user may not read it.
+    /// If etcd fails to revoke an expired lease, the remaining time is zero.
     pub(crate) async fn lease(&self, lease: i64) -> Result<Option<(Duration, Duration)>, Failure> {
         let reply = match self.answer(async |mut client| client.lease_time_to_live(lease, None).await).await {
             Ok(reply) => reply,
             Err(failure) if failure.code == UNREACHABLE => return Err(failure),
             Err(_) => return Ok(None),
         };
-        let seconds = |seconds: i64| u64::try_from(seconds).map(Duration::from_secs).ok();
-        Ok(seconds(reply.granted_ttl()).zip(seconds(reply.ttl())))
+        let seconds = |seconds: i64| Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
+        Ok((reply.granted_ttl() > 0).then(|| (seconds(reply.granted_ttl()), seconds(reply.ttl()))))
     }
 
     /// The revision that the cluster has reached, for whoever may read `prefix`.
