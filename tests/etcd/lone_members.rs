@@ -10,7 +10,7 @@ use super::settings::tenure;
 use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::log::Log;
 use crate::common::member::lists_told;
-use crate::common::mesh::Mesh;
+use crate::common::mesh::{ENVOY, Fate, LeaseTime, Mesh, TIME_TO_LIVE};
 use crate::common::port::Port;
 use crate::common::proxy::Mode;
 use crate::common::{LIMIT, LONG, TestResult, World, enable_auth, on, on_etcd, opened, soon, today, until};
@@ -124,6 +124,18 @@ async fn a_lease_that_has_ended_proves_nothing() -> TestResult {
     };
     let (session, ()) = tokio::try_join!(connect(&endpoints), revoke)?;
     Ok(session.close().await?)
+}
+
+/// For a second, a lease that etcd fails to revoke has the remaining time of one that is gone.
+#[tokio::test]
+async fn an_endpoint_knows_a_lease_that_is_overdue() -> TestResult {
+    let world = World::start().await?;
+    let server = world.etcd.endpoints().remove(0);
+    let mesh = Mesh::start(&server).await?;
+    mesh.tell_of_leases(LeaseTime { granted: 10, remaining: -1 });
+    // So the session uses the other endpoint, and asks this one.
+    mesh.follow(|path| (path != TIME_TO_LIVE).then_some((ENVOY, Fate::Dropped)));
+    Ok(connect(&[server, mesh.endpoint.clone()]).await?.close().await?)
 }
 
 #[tokio::test]

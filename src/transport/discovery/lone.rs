@@ -198,10 +198,11 @@ async fn knows(link: &Link, options: &ConnectOptions, lease: i64) -> Result<bool
 }
 
 async fn still_knows(link: &Link, lease: i64) -> bool {
-    let Ok(mut client) = link.client_with_token(link.token(), None).await else { return false };
-    client.lease_time_to_live(lease, None).await.is_ok_and(|reply| reply.granted_ttl() > 0 && reply.ttl() >= 0)
+    let Ok(client) = link.client_with_token(link.token(), None).await else { return false };
+    has_lease(client, lease).await.unwrap_or(false)
 }
 
+/// The remaining time does not tell: it is -1 for a lease that is gone, but also for one that is a second overdue.
 async fn has_lease(mut client: Client, lease: i64) -> Result<bool, Error> {
-    Ok(client.lease_time_to_live(lease, None).await?.ttl() != -1)
+    Ok(client.lease_time_to_live(lease, None).await?.granted_ttl() > 0)
 }
