@@ -6,7 +6,7 @@ use std::future::ready;
 use std::io;
 use std::net::Ipv4Addr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -25,12 +25,13 @@ use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use prost::Message as _;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Server, ServerTlsConfig, server::TcpIncoming};
 use tonic::{Code, Status, body::Body};
 use tower::ServiceExt as _;
 
-use super::{secured, until};
+use super::secured;
 
 /// The path of a transaction.
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -159,7 +160,7 @@ struct Sidecar {
     lease_time: Mutex<Option<LeaseTime>>,
     swallows_events: AtomicBool,
     /// How many responses with events it has swallowed.
-    swallowed: AtomicUsize,
+    swallowed: watch::Sender<usize>,
 }
 
 impl Mesh {
@@ -179,7 +180,7 @@ impl Mesh {
             has_advertised: AtomicBool::new(false),
             lease_time: Mutex::default(),
             swallows_events: AtomicBool::new(false),
-            swallowed: AtomicUsize::new(0),
+            swallowed: watch::Sender::default(),
         });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let endpoint = listener.local_addr()?.to_string();
@@ -213,10 +214,12 @@ impl Mesh {
     /// Everything else passes, so the streams look healthy.
     pub(crate) async fn lose_events<T>(&self, responses: usize, change: impl Future<Output = T>) -> T {
         let Sidecar { swallows_events, swallowed, .. } = &*self.sidecar;
-        swallowed.store(0, Ordering::SeqCst);
+        swallowed.send_replace(0);
         swallows_events.store(true, Ordering::SeqCst);
         let outcome = change.await;
-        until("the events are lost", async || swallowed.load(Ordering::SeqCst) >= responses).await;
+        let mut swallowed = swallowed.subscribe();
+        let lost = swallowed.wait_for(|count| *count >= responses);
+        assert!(timeout(Duration::from_secs(60), lost).await.is_ok(), "the events are not lost");
         swallows_events.store(false, Ordering::SeqCst);
         outcome
     }
@@ -359,7 +362,7 @@ fn without_lost_events(body: axum::body::Body, sidecar: Arc<Sidecar>) -> axum::b
             let message = received.split_to(end);
             let has_events = || !PbWatchResponse::decode(&message[PREFIX..]).unwrap_or_default().events.is_empty();
             if sidecar.swallows_events.load(Ordering::SeqCst) && has_events() {
-                sidecar.swallowed.fetch_add(1, Ordering::SeqCst);
+                sidecar.swallowed.send_modify(|count| *count += 1);
             } else {
                 passed.extend_from_slice(&message);
             }
