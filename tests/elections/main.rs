@@ -10,6 +10,7 @@ mod ending;
 mod group;
 mod handles;
 mod leading;
+mod lost_events;
 mod one_name;
 mod partitions;
 mod priority;

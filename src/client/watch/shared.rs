@@ -28,7 +28,7 @@ use crate::transport::patiently;
 
 const MAX_STREAMS: usize = 4;
 
-/// How many reads may be on their way for watches that start, and for watches that are silent. After a new
+/// How many reads may be on their way for watches that start, and for checks of watches. After a new
 /// connection, the last of 1,000 observers therefore goes on after about 170 round trips.
 const MAX_START_READS: usize = 6;
 const MAX_CHECK_READS: usize = 4;

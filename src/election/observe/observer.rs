@@ -8,6 +8,9 @@
 //! 3. If etcd's history is rewound, the observer starts afresh. Lower revisions count again.
 //! 4. Its watch [shares a stream](crate::client::watch::shared). A move to another one is a break like any other.
 //! 5. If its token is void and etcd refuses the login, it waits for one TTL: the user may have a new password.
+//! 6. A watch can lose an event. So the observer reads the present after one TTL of silence, and [checks](super::check)
+//!    a busy watch. If that check finds a difference, the observer starts afresh. It may have reported a wrong leader,
+//!    so the true one can have a lower token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::check::BusyCheck;
 use super::step::{Continuation, ElectionRead, Event, Observation, ObserverState, What, step};
 use crate::backoff;
 use crate::client::data_below;
@@ -27,10 +31,12 @@ use crate::client::watch::token::{TokenAge, pause_after_break};
 use crate::client::watch::unshared;
 use crate::election::leader::Leader;
 use crate::error::{CallError, Error, Result, is_denial, lacks_user};
+use crate::latest::Latest;
 use crate::name::{Key, Name};
 use crate::printable::printable;
+use crate::session::Health;
 use crate::transport::SILENCE_THRESHOLD;
-use etcd_client::{self, EventType, GetOptions, GetResponse, WatchOptions, WatchResponse};
+use etcd_client::{self, EventType, GetOptions, WatchOptions, WatchResponse};
 
 /// How many observations wait for a slow consumer. After that, it gets only the present one.
 const MAX_PENDING_OBSERVATIONS: usize = 1_024;
@@ -44,6 +50,7 @@ pub(super) struct Observer {
     name: Arc<Name>,
     consumer: mpsc::Sender<Result<Observation>>,
     state: ObserverState,
+    check: BusyCheck,
     /// The consumer has missed something. It gets the present state when it has room.
     behind: bool,
 }
@@ -68,6 +75,8 @@ enum Break {
     Compacted(i64),
     /// etcd's history is another one.
     Rewound,
+    /// A check has shown that the observer's state is wrong.
+    LostEvent,
     /// The permission is missing, or only a fresh token: etcd before 3.5.6 says the same in both cases.
     Denied(String),
     /// etcd refuses the login for its stream.
@@ -106,15 +115,18 @@ impl From<CallError> for Break {
 }
 
 impl Observer {
+    /// Only the observer of a session has a `health`.
     pub(super) fn new(
         streams: Arc<SharedStreams>,
         name: Arc<Name>,
         patience: Duration,
+        health: Option<Latest<Health>>,
     ) -> (Self, mpsc::Receiver<Result<Observation>>) {
         let (consumer, seen) = mpsc::channel(MAX_PENDING_OBSERVATIONS);
         let epoch = streams.requests.kv.epoch();
+        let check = BusyCheck::new(streams.clone(), name.clone(), health);
         let observer =
-            Self { streams, patience, epoch, name, consumer, state: ObserverState::default(), behind: false };
+            Self { streams, patience, epoch, name, consumer, state: ObserverState::default(), check, behind: false };
         (observer, seen)
     }
 
@@ -170,6 +182,10 @@ impl Observer {
                     self.state.start_afresh();
                     "the history was rewound".to_owned()
                 }
+                Break::LostEvent => {
+                    self.state.start_afresh();
+                    "it has lost an event".to_owned()
+                }
             };
 
             tracing::debug!(target: "tenure::election::observe", name = self.name.as_str(), why = &*printable(&why), "an observer's watch broke");
@@ -207,6 +223,7 @@ impl Observer {
         let present = self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
         match self.state.continuation(&present) {
             Continuation::Present => {
+                self.check.cancel();
                 self.advance(present.into());
                 Ok(WatchOrigin::Present)
             }
@@ -235,7 +252,8 @@ impl Observer {
         let epoch = self.epoch.clone();
         let streams = self.streams.clone();
         loop {
-            let silence = sleep_until(heard + streams.ttl).then(|()| streams.turn(ReadPurpose::Check));
+            let silent_at = heard + streams.ttl;
+            let silence = sleep_until(silent_at).then(|()| streams.turn(ReadPurpose::Check));
             let outcome = tokio::select! {
                 biased;
                 () = epoch.over() => return Break::Rewound,
@@ -248,6 +266,7 @@ impl Observer {
                     continue;
                 }
                 turn = silence => self.doubt(turn, watch, &mut origin).await,
+                () = self.check.until_difference(&self.state, silent_at) => return Break::LostEvent,
             };
             if let Err(why) = outcome {
                 return why;
@@ -269,6 +288,7 @@ impl Observer {
 
     async fn hear(&mut self, relayed: Option<Relayed>, origin: &mut WatchOrigin) -> Result<(), Break> {
         let response = self.unless_ended(relayed).await?;
+        self.check.schedule();
         for event in changes(&self.name, &response) {
             self.compare(origin, event.revision)?;
             self.advance(event);
@@ -307,9 +327,10 @@ impl Observer {
         let read = self.read(turn, GetOptions::new()).await?;
         if self.state.agrees_with(&read) {
             self.state.note_agreement(read.revision);
+            self.check.cancel();
             return Ok(());
         }
-        // The change may be on its way, behind those of other observers.
+        // The change may be on its way, behind those of other observers. If another one comes instead, a check follows.
         match timeout(SILENCE_THRESHOLD, watch.next()).await {
             Ok(relayed) => self.hear(relayed, origin).await,
             Err(_) if matches!(origin, WatchOrigin::Past { .. }) => Err(Break::Rewound),
@@ -320,7 +341,7 @@ impl Observer {
     async fn read(&self, turn: ReadTurn<'_>, options: GetOptions) -> Result<ElectionRead, Break> {
         let reply = self.streams.read(turn, self.name.prefix(), options).await?;
         data_below::check_list(&[&self.name], &reply);
-        Ok(everyone(&self.name, &reply))
+        Ok(ElectionRead::of(&self.name, &reply))
     }
 
     fn advance(&mut self, event: Event) {
@@ -337,15 +358,6 @@ impl Observer {
 /// Returns the options of a watch from a past revision. etcd may have compacted that, so the range is [`unshared`].
 fn resuming(name: &Name, revision: i64) -> WatchOptions {
     WatchOptions::new().with_start_revision(revision).with_range(unshared::end_of_prefix(name.prefix().as_bytes()))
-}
-
-fn everyone(name: &Name, reply: &GetResponse) -> ElectionRead {
-    let direct = || reply.kvs().iter().filter(|kv| name.is_direct(kv.key()));
-    ElectionRead {
-        revision: reply.header().map_or(0, |header| header.revision()),
-        candidates: direct().map(|kv| (Key::from(kv.key()), Leader::of(kv))).collect(),
-        proclaimed: direct().min_by_key(|kv| kv.create_revision()).map(|kv| kv.mod_revision()),
-    }
 }
 
 /// One event for each revision in a response. A deeper key is no candidate, but shows how far the watch has come.

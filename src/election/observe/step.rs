@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::election::leader::Leader;
-use crate::name::{Key, Revision};
+use crate::name::{Key, Name, Revision};
+use etcd_client::GetResponse;
 
 /// The longest gap over which a watch resumes. etcd reads all writes of all keys in it, and applies none meanwhile.
 const MAX_REPLAYED_REVISIONS: Revision = 10_000;
@@ -103,6 +104,10 @@ impl ObserverState {
         }
     }
 
+    pub(super) fn revision(&self) -> Option<Revision> {
+        self.revision
+    }
+
     pub(super) fn has_reached(&self, revision: Revision) -> bool {
         self.revision >= Some(revision)
     }
@@ -124,6 +129,17 @@ impl ObserverState {
     /// Forgets all but the last observation, so that the next watch starts at the present.
     pub(super) fn start_afresh(&mut self) {
         *self = Self { reported: self.reported.clone(), ..Self::default() };
+    }
+}
+
+impl ElectionRead {
+    pub(super) fn of(name: &Name, reply: &GetResponse) -> Self {
+        let direct = || reply.kvs().iter().filter(|kv| name.is_direct(kv.key()));
+        Self {
+            revision: reply.header().map_or(0, |header| header.revision()),
+            candidates: direct().map(|kv| (Key::from(kv.key()), Leader::of(kv))).collect(),
+            proclaimed: direct().min_by_key(|kv| kv.create_revision()).map(|kv| kv.mod_revision()),
+        }
     }
 }
 
