@@ -858,12 +858,56 @@ fn a_long_queue_that_is_mostly_short_is_found() {
     assert_eq!(short_after(2 * holders.len() / 3), NOTHING);
 }
 
+/// etcd takes the director's writes during these times.
+fn answered(times: Range<Nanos>) -> Vec<Event> {
+    times.step_by(100_000_000).map(|time| by_director(time, What::Answered)).collect()
+}
+
+/// Three TTLs of the long queue, and the recovery.
+const STALL: Nanos = 3 * 6 * SECOND + RECOVERY;
+
+/// Returns which promises are broken if the long queue has all its usual grants at the start, and then this follows.
+fn broken_after_grants(parts: &[Vec<Event>]) -> Vec<Rule> {
+    broken(&[long_queue(long::KEYS + 1, &[1, 2, COMMANDS].repeat(long::GRANTS)), parts.concat()])
+}
+
+fn late_grant(time: Nanos) -> Vec<Event> {
+    let (hold, key) = (Hold { name: long::NAME.into(), token: 1_000 }, format!("chaos/{}/3e8-1", long::NAME));
+    vec![at(time, 1, What::Granted { ask: 0, hold, key, share: Share::ALONE })]
+}
+
+fn fault(times: Range<Nanos>) -> Vec<Event> {
+    let kind = || "StopHolderForLong".to_owned();
+    let (begins, ends) = (What::Fault { kind: kind(), on: String::new() }, What::FaultOver { kind: kind() });
+    vec![by_director(times.start, begins), by_director(times.end, ends)]
+}
+
+/// The director stops waiting for grants when the faults end, so only the history shows a stall at the end of a run.
+#[test]
+fn a_long_queue_that_stands_still_is_found() {
+    let end = STALL + 2 * SECOND;
+    let healed = vec![by_director(end, What::Healed)];
+    assert_eq!(broken_after_grants(&[answered(0..end), healed]), [Rule::Long], "until the end");
+    assert_eq!(broken_after_grants(&[answered(0..2 * end), late_grant(end)]), [Rule::Long], "it moves again");
+    assert_eq!(broken_after_grants(&[answered(0..end), fault(0..SECOND)]), [Rule::Long], "long after a fault");
+}
+
+#[test]
+fn the_long_queue_may_stand_still_for_a_reason() {
+    let end = 2 * STALL;
+    assert_eq!(broken_after_grants(&[answered(0..end), late_grant(STALL)]), NOTHING, "within the bound");
+    assert_eq!(broken_after_grants(&[answered(0..STALL), answered(end..end + STALL)]), NOTHING, "no writes");
+    let faults = [fault(SECOND..end), fault(2 * SECOND..3 * SECOND)].concat();
+    assert_eq!(broken_after_grants(&[answered(0..end + STALL), faults]), NOTHING, "one of two faults lasts");
+    let healed = vec![by_director(SECOND, What::Healed)];
+    assert_eq!(broken_after_grants(&[answered(0..end), healed]), NOTHING, "the waiters have left");
+    assert_eq!(broken(&[answered(0..end)]), NOTHING, "a run without a long queue");
+}
+
 #[test]
 fn somebody_leads_while_etcd_takes_writes() {
     let led =
         |time| vec![at(time, 1, What::Valid { hold: Hold { name: duty::NAME.into(), token: 1 }, deadline: time })];
-    let answered =
-        |times: Range<Nanos>| times.step_by(100_000_000).map(|time| by_director(time, What::Answered)).collect();
     let end = duty::bound(TTL) + SECOND;
     assert_eq!(broken(&[led(0), answered(0..end)]), [Rule::SomebodyLeads]);
     assert_eq!(broken(&[led(0), led(end / 2), answered(0..end)]), NOTHING);

@@ -5,7 +5,8 @@
 //! front. The run fails if these take more than a minute.
 //!
 //! The checker prints how many grants came while the queue had more than 256 keys. It demands that most grants did, and
-//! that each of the three kinds of client got at least five of those.
+//! that each of the three kinds of client got at least five of those. Without a fault, and while etcd takes
+//! writes, the queue may stand still for three of its TTLs and 6 s.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,14 +18,14 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::check::NAMESPACE;
-use crate::check::long::NAME;
+use crate::check::long::{NAME, TTL_FACTOR};
 use crate::held::{Way, end};
 use crate::history::{Share, What};
 use crate::work::{self, millis};
 use crate::worker::Worker;
 
 /// Longer than most faults last, so that waiters reach the front.
-pub(crate) const TTL: Duration = crate::TTL.saturating_mul(2);
+pub(crate) const TTL: Duration = crate::TTL.saturating_mul(TTL_FACTOR);
 
 /// The lease decides in which part of the queue a key lies. A session for each key would be too much for two cores.
 const SESSIONS: usize = 12;

@@ -1,15 +1,18 @@
-//! Whether the long queue of a run was long, and every kind of client held the lock in it.
+//! Whether the long queue of a run kept moving, was long, and every kind of client held the lock in it.
 //!
-//! The other checks judge these holds like any others. This one only proves that they had something to judge.
+//! The other checks judge these holds like any others. The counts here prove that they had something to judge.
 
 use std::collections::HashSet;
 use std::fmt;
 
-use super::{Facts, NAMESPACE, Rule, Violation};
-use crate::history::{COMMANDS, What};
+use super::{Facts, NAMESPACE, RECOVERY, Rule, Violation};
+use crate::history::{COMMANDS, Nanos, What};
 
 /// The mutex with the long queue.
 pub(crate) const NAME: &str = "long";
+
+/// How many times longer than the run's TTL the leases of this queue last.
+pub(crate) const TTL_FACTOR: u32 = 2;
 
 /// With more keys than this, a session lists only parts of a queue.
 pub(crate) const KEYS: usize = 256;
@@ -28,12 +31,39 @@ pub(super) struct Grants {
     short: usize,
 }
 
+/// How long the queue may stand still after the last fault. One of its TTLs is for the lease of a dead holder. Two are
+/// for the next waiter, if etcd loses the event of that deletion.
+fn bound(ttl: Nanos) -> Nanos {
+    3 * Nanos::from(TTL_FACTOR) * ttl + RECOVERY
+}
+
 pub(super) fn check(facts: &Facts, found: &mut Vec<Violation>) {
-    if let Some(grants) = Grants::of(facts)
-        && !grants.are_enough()
-    {
+    let Some(grants) = Grants::of(facts) else { return };
+    if !grants.are_enough() {
         found.push(Violation { rule: Rule::Long, text: format!("too few {grants}") });
     }
+    let longest = longest_stall(facts);
+    if longest > bound(facts.ttl) {
+        let text = format!("no grant for {} ms without a fault, while etcd took writes", longest / 1_000_000);
+        found.push(Violation { rule: Rule::Long, text });
+    }
+}
+
+/// Returns the longest time without a grant and without a fault, while etcd took writes.
+pub(super) fn longest_stall(facts: &Facts) -> Nanos {
+    let mut faults = 0;
+    facts.longest_gap(|what| match what {
+        What::Fault { .. } => {
+            faults += 1;
+            true
+        }
+        What::FaultOver { .. } => {
+            faults -= 1;
+            true
+        }
+        What::Granted { hold, .. } if hold.name == NAME => true,
+        _ => faults > 0,
+    })
 }
 
 impl Grants {

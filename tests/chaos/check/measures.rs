@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::given_away::Excuse;
-use super::long::Grants;
+use super::long::{self, Grants};
 use super::successes::{self, Tally};
 use super::{Facts, duty, holds};
 use crate::history::{Event, Nanos};
@@ -21,6 +21,8 @@ pub(crate) struct Measures {
     successes: BTreeMap<String, Tally>,
     /// Who held in the long queue, if the run had one.
     long: Option<Grants>,
+    /// The longest time for which that queue stood still without a reason.
+    stall: Nanos,
 }
 
 impl Measures {
@@ -33,6 +35,7 @@ impl Measures {
             vacancy,
             successes: successes::tallies(&facts),
             long: Grants::of(&facts),
+            stall: long::longest_stall(&facts),
             given_away: facts.given_away,
         }
     }
@@ -44,6 +47,11 @@ impl fmt::Display for Measures {
         writeln!(f, "succeeded: {}", successes.collect::<Vec<_>>().join(", "))?;
         if let Some(grants) = self.long {
             writeln!(f, "{grants}")?;
+            writeln!(
+                f,
+                "longest time without a grant or a fault while etcd took writes: {} ms",
+                self.stall / 1_000_000
+            )?;
         }
         writeln!(f, "latest end of work after its deadline: {:.1} ms", self.latest as f64 / 1e6)?;
         writeln!(f, "longest time without a leader while etcd took writes: {} ms", self.vacancy / 1_000_000)?;

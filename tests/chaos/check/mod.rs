@@ -42,6 +42,9 @@ const LATE: Nanos = 10 * SECOND;
 /// whoever failed for long asks again after 1 to 2 s.
 pub(crate) const RECOVERY: Nanos = 6 * SECOND;
 
+/// The director writes ten times a second. If it has no answer for longer than this, etcd does not serve.
+const PAUSE: Nanos = SECOND;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Violation {
     pub(crate) rule: Rule,
@@ -83,7 +86,7 @@ pub(crate) enum Rule {
     Steady,
     /// Every kind of request succeeds now and then.
     Successes,
-    /// The long queue is long at most of its grants, and every kind of client holds in it.
+    /// The long queue moves, is long at most of its grants, and every kind of client holds in it.
     Long,
 }
 
@@ -267,6 +270,27 @@ impl Facts {
     pub(crate) fn stopped_before(&self, process: Process, at: Nanos) -> Option<Nanos> {
         let mut stops = self.stops.get(&process).into_iter().flatten();
         stops.find(|(_, to)| (*to..to.saturating_add(SCHEDULING)).contains(&at)).map(|(from, _)| *from)
+    }
+
+    /// Returns the longest time for which etcd took writes, and no event ended the gap. It counts from the first such
+    /// event until all was healed.
+    fn longest_gap(&self, mut ends_gap: impl FnMut(&What) -> bool) -> Nanos {
+        let mut longest = 0;
+        let mut since = None;
+        let mut answered = 0;
+        for event in self.events.iter().take_while(|event| event.what != What::Healed) {
+            if ends_gap(&event.what) {
+                since = Some(event.at);
+            }
+            if event.what == What::Answered {
+                if event.at - answered > PAUSE && since.is_some() {
+                    since = Some(event.at);
+                }
+                answered = event.at;
+                longest = longest.max(since.map_or(0, |since| event.at - since));
+            }
+        }
+        longest
     }
 
     pub(crate) fn workers(&self) -> impl Iterator<Item = &Event> {
