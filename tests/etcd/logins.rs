@@ -10,7 +10,8 @@ use crate::common::mesh::{Fate, Mesh, Requests, Says, Sickness, Symptom, TXN};
 use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
-use crate::common::{self, LONG, TestResult, World, equals, on_etcd, secured, soon, until};
+use crate::common::{self, LONG, TestResult, World, equals, on_etcd, opened, secured, soon, until};
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tenure::etcd_client::UserAddOptions;
 use tenure::testing::Etcd;
@@ -313,4 +314,28 @@ async fn a_password_for_a_user_who_has_none_is_refused_for_good() -> TestResult 
     let refused = soon("the refusal", opening).await.unwrap_err();
     assert_matches!(refused, Error::Etcd { code: 3, .. } if !refused.is_transient());
     Ok(())
+}
+
+/// Its checks are refused, and the watch that it has goes on.
+#[tokio::test]
+async fn a_changed_password_does_not_end_an_idle_standby() -> TestResult {
+    const TTL: Duration = Duration::from_secs(3);
+    let world = World::start().await?;
+    let root = root_session(&world, secured::options()).await?;
+    let options = secured::options().with_user("user", "user");
+    let session = opened(|| SessionBuilder::connect_with(world.etcd.endpoints(), options.clone()).ttl(TTL)).await?;
+    let leader = root.election("ours/e").campaign("").await?;
+    let mut standby = session.election("ours/e").enqueue("").await?;
+    world.settled_requests(5.0).await;
+    change_password(&root, "new").await?;
+    let (begun, deadline) = (Instant::now(), session.deadline());
+    until("a check was due", async || begun.elapsed() > TTL * 7 / 6).await;
+    if session.deadline() == deadline || !session.health().get().is_safe() {
+        common::skip("this etcd ends the renewals, too");
+        return Ok(());
+    }
+    assert!(standby.granted().now_or_never().is_none());
+    session.client().update_user(Some(("user".into(), "new".into()))).await?;
+    leader.resign().await?;
+    Ok(soon("it leads", standby.granted()).await?.resign().await?)
 }

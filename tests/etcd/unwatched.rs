@@ -1,10 +1,13 @@
-//! While a proxy passes everything on but watches, a session reads what it would watch.
+//! While a proxy passes everything on but watches, or loses their events, a session reads what it would watch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::future::try_join_all;
 use tenure::etcd_client::Client;
+use tenure::testing::Etcd;
 use tenure::{Guard, Loss, Session, SessionBuilder, Ticket};
 use tokio::time::Instant;
 
@@ -121,13 +124,54 @@ async fn renewal(session: &Session) {
 }
 
 #[tokio::test]
-async fn nothing_is_read_while_watches_work() -> TestResult {
+async fn a_queue_is_checked_once_per_ttl_and_not_polled_while_watches_work() -> TestResult {
     let (world, mesh) = start().await?;
     let session = connect(&mesh).await?;
     let _queue = queue(&world, &session).await?;
     let (reads, begun) = (count(&mesh, TXN), Instant::now());
-    until("a read would be due", async || begun.elapsed() > TTL * 7 / 6).await;
-    assert_eq!(reads.load(SeqCst), 0);
+    until("it has read twice", async || reads.load(SeqCst) >= 2).await;
+    assert!(begun.elapsed() > TTL, "{:?}", begun.elapsed());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_waiter_and_a_holder_find_the_deletions_whose_events_were_lost() -> TestResult {
+    let (world, mesh) = start().await?;
+    let session = connect(&mesh).await?;
+    let (held, mut ticket) = queue(&world, &session).await?;
+    mesh.lose_events(1, held.unlock()).await?;
+    let guard = holds(&mut ticket).await?;
+    mesh.lose_events(1, world.client().delete(guard.key(), None)).await?;
+    assert_eq!(soon("the loss", guard.lost()).await, Loss::Deleted);
+    Ok(())
+}
+
+/// The check of a list rests on how etcd counts and filters the keys of a range.
+#[tokio::test]
+#[ignore = "long"]
+async fn groups_find_the_changes_whose_events_were_lost() -> TestResult {
+    let (world, mesh) = start().await?;
+    let (session, direct) = (connect(&mesh).await?, world.session().await?);
+    let (leaving, updating) = (direct.group("left").join("").await?, direct.group("updated").join("").await?);
+    let (mut left, mut updated) = (session.group("left").observe().await?, session.group("updated").observe().await?);
+    soon("both are listed", async { tokio::join!(left.next(), updated.next()) }).await;
+    mesh.lose_events(2, async { tokio::try_join!(leaving.leave(), updating.update("new")) }).await?;
+    let (left, updated) = soon("both are checked", async { tokio::join!(left.next(), updated.next()) }).await;
+    assert!(left.unwrap()?.is_empty() && updated.unwrap()?[0].value() == b"new");
+    Ok(())
+}
+
+/// `--max-txn-ops` may be lower than a probe is long.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_check_with_too_many_operations_shortens_the_next_one() -> TestResult {
+    let world = World::on(Etcd::start_with(&["--max-txn-ops=4"]).await?).await?;
+    let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let lock = connect(&mesh).await?.rwlock("name");
+    let guards = try_join_all((0..6).map(|_| lock.read())).await?;
+    world.settled_requests(2.0).await;
+    mesh.lose_events(1, world.client().delete(guards[5].key(), None)).await?;
+    assert_eq!(soon("the loss", guards[5].lost()).await, Loss::Deleted);
     Ok(())
 }
 

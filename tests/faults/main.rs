@@ -11,6 +11,7 @@ mod jeopardy;
 mod late_leases;
 mod limits;
 mod loss;
+mod lost_events;
 mod order;
 mod outage;
 mod overload;

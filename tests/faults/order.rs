@@ -1,11 +1,14 @@
-//! The callers of one session hold in the order in which they asked, also through an outage.
+//! Callers hold in the order in which they asked, also through an outage and on an overloaded name.
 
+use std::assert_matches;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::common::{LONG, TestResult, World, on_both, soon};
+use crate::common::{LONG, TestResult, World, equals, holds, on_both, on_etcd, soon};
 use futures_util::future::try_join_all;
+use tenure::Error;
 use tenure::testing::FakeEtcd;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
@@ -121,6 +124,80 @@ async fn a_later_reader_does_not_upset_the_order_of_writers() -> TestResult {
         };
         tokio::join!(try_join_all((0..=READER).map(ask)), restart).0?;
         assert_eq!(served.into_inner()?, Vec::from_iter(0..=READER), "seed {seed}");
+    }
+    Ok(())
+}
+
+/// The later task would pass a waiter of another process, which has asked before it.
+#[tokio::test]
+async fn a_task_does_not_take_over_the_place_that_another_has_given_up() -> TestResult {
+    on_both(async |world: &World| {
+        let (ours, theirs) = (world.session().await?.mutex("name"), world.session().await?.mutex("name"));
+        let held = theirs.lock().await?;
+        let impatient = ours.enqueue().await?;
+        let mut earlier = theirs.enqueue().await?;
+        // Both run before the task that releases the place.
+        let gives_up = tokio::spawn(async move { drop(impatient) });
+        let mut later = tokio::spawn(async move { ours.enqueue().await }).await??;
+        gives_up.await?;
+        held.unlock().await?;
+        tokio::select! {
+            guard = earlier.granted() => guard?.unlock().await?,
+            _ = later.granted() => panic!("it has passed an earlier waiter"),
+        }
+        Ok(holds(&mut later).await?.unlock().await?)
+    })
+    .await
+}
+
+/// Outside a task, the thread tells the callers apart.
+#[tokio::test]
+async fn a_thread_does_not_take_over_the_place_that_another_has_given_up() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (ours, theirs) = (world.session().await?.mutex("name"), world.session().await?.mutex("name"));
+        let _held = theirs.lock().await?;
+        let impatient = ours.enqueue().await?;
+        let _earlier = theirs.enqueue().await?;
+        std::thread::spawn(|| drop(impatient)).join().unwrap();
+        let later = ours.enqueue().await?;
+        equals("its position", 2, async || later.position().await.unwrap()).await;
+        Ok(())
+    })
+    .await
+}
+
+/// On an overloaded name, each next waiter would give up meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_needs_no_round_trip_to_pass_one_of_its_session_that_has_given_up() -> TestResult {
+    let etcd = FakeEtcd::new();
+    let mutex = etcd.session(LONG).await?.mutex("name");
+    etcd.latency(ROUND_TRIP / 2);
+    let (held, impatient, mut next) = (mutex.lock().await?, mutex.enqueue().await?, mutex.enqueue().await?);
+    sleep(ROUND_TRIP * 10).await;
+    let begun = Instant::now();
+    drop((impatient, held));
+    let _guard = holds(&mut next).await?;
+    assert!(begun.elapsed() < ROUND_TRIP / 2, "{:?}", begun.elapsed());
+    Ok(())
+}
+
+/// Its queue is long, and each first waiter gives up within a round trip.
+#[tokio::test(start_paused = true)]
+async fn the_calls_for_an_overloaded_name_hear_that_it_is_not_free() -> TestResult {
+    for sessions in [1, 3] {
+        let etcd = FakeEtcd::new();
+        let sessions = try_join_all((0..sessions).map(|_| etcd.session(LONG))).await?;
+        etcd.latency(Duration::from_millis(3));
+        let mut calls = JoinSet::new();
+        for session in sessions.iter().cycle().take(2_000) {
+            let mutex = session.mutex("name");
+            calls
+                .spawn(async move { mutex.try_with_for(ROUND_TRIP * 10, async |_| sleep(ROUND_TRIP / 2).await).await });
+            sleep(Duration::from_millis(2)).await;
+        }
+        for outcome in calls.join_all().await {
+            assert_matches!(outcome, Ok(()) | Err(Error::NotFree { .. }), "{} sessions", sessions.len());
+        }
     }
     Ok(())
 }

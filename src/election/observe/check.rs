@@ -89,9 +89,7 @@ impl CheckReader {
     }
 
     fn is_in_trouble(&self) -> bool {
-        let requests = &self.streams.requests;
-        let is_safe = self.health.as_ref().is_none_or(|health| health.get().is_safe());
-        requests.outage.lasts() || requests.recovery.lasts() || !is_safe
+        self.streams.requests.is_troubled() || self.health.as_ref().is_some_and(|health| !health.get().is_safe())
     }
 }
 

@@ -44,6 +44,9 @@ fn a_session_with_many_of_the_waiters_lists_a_long_queue_once_for_all() {
     let lists_all = |tasks, sessions, many| {
         let limits = Limits { list: 2, long: 2, many, ..Limits::USUAL };
         let mut world = queued(Plan { limits, ..Plan::calm(tasks, sessions) });
+        // The list after the first break tells the length.
+        play(&mut world, &[Break(1)]);
+        world.calm_down();
         play(&mut world, &[Break(1), Mend(1)]);
         matches!(sent(&world)[..], [Op::List(Selection { until: i64::MAX, .. })])
     };

@@ -23,6 +23,8 @@ pub(super) struct Network {
     pub(super) lines: LineId,
     /// A request goes on if its future is dropped.
     pub(super) keeps_dropped: bool,
+    /// Watches tell of no event, and otherwise work.
+    pub(super) loses_events: bool,
 }
 
 /// What befalls the next call.

@@ -5,6 +5,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use etcd_client::proto::{PbLeaseKeepAliveRequest, PbLeaseKeepAliveResponse, PbWatchRequest, PbWatchResponse};
@@ -81,6 +82,7 @@ impl FakeLine {
         if self.server.network.borrow().is_down {
             return Err(unsent(Status::unavailable("tcp connect error")));
         }
+        self.server.calls.fetch_add(1, Relaxed);
         match self.server.next_fault() {
             Some(Fault::Refused(status)) => Err(status),
             Some(Fault::Unanswered(status)) => Ok(Some(status)),
@@ -192,7 +194,9 @@ impl FakeLine {
                 while let Some((at, reply)) = arrivals.recv().await {
                     sleep_until(at).await;
                     self.carries().await;
-                    let _ = replies.send(Ok(reply));
+                    if reply.events.is_empty() || !self.server.network.borrow().loses_events {
+                        let _ = replies.send(Ok(reply));
+                    }
                 }
             };
 

@@ -1,6 +1,7 @@
 //! The model behind a lock, and the task that lets time pass for it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ type Arrival = (Instant, PbWatchResponse);
 pub(super) struct Server {
     state: Mutex<ServerState>,
     pub(super) network: watch::Sender<Network>,
+    /// How many calls have reached it. To open a stream is one.
+    pub(super) calls: AtomicU64,
     wake: Arc<Notify>,
     start: Instant,
 }
@@ -65,7 +68,13 @@ impl Server {
             alarm: None,
         };
         let network = watch::Sender::new(Network::default());
-        Arc::new(Self { state: Mutex::new(state), network, wake: Arc::default(), start: Instant::now() })
+        Arc::new(Self {
+            state: Mutex::new(state),
+            network,
+            calls: 0.into(),
+            wake: Arc::default(),
+            start: Instant::now(),
+        })
     }
 
     /// Starts the clock, in the runtime of the caller, if there is none that runs.

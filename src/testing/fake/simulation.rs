@@ -1,5 +1,6 @@
-//! What the simulation in `tests/simulation` and the storms need of the crate. This is no part of the interface.
+//! What the simulations and the tests of faults need of the crate. This is no part of the interface.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -30,6 +31,18 @@ impl FakeEtcd {
     #[doc(hidden)]
     pub fn keep_dropped_requests(&self) {
         self.server.change_network(|network| network.keeps_dropped = true);
+    }
+
+    /// Drops the events of all watches, or no longer.
+    #[doc(hidden)]
+    pub fn lose_events(&self, loses: bool) {
+        self.server.change_network(|network| network.loses_events = loses);
+    }
+
+    /// Returns how many calls have arrived. To open a stream is one.
+    #[doc(hidden)]
+    pub fn calls(&self) -> u64 {
+        self.server.calls.load(Relaxed)
     }
 
     /// Keeps each expired lease until somebody revokes it.
