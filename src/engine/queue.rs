@@ -14,11 +14,13 @@ mod order;
 mod poll;
 mod retry;
 mod wait;
+mod young;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::mem::{replace, take};
+use std::mem::replace;
 use std::sync::Arc;
 
+use self::young::Young;
 use super::latency::AnswerTime;
 use super::line::Line;
 use super::messages::{Cause, EngineConfig, Failure, Op, Output, PlaceEvent, PlaceId, Reply, Request, RequestId};
@@ -218,14 +220,6 @@ struct Part {
     digits: usize,
 }
 
-/// The places whose keys need no watch yet. A place is young until the third tick after it entered: for 100 to 150 ms.
-#[derive(Default)]
-struct Young {
-    before_first_tick: Vec<PlaceId>,
-    after_one_tick: Vec<PlaceId>,
-    after_two_ticks: Vec<PlaceId>,
-}
-
 /// The keys that have to be deleted.
 #[derive(Default)]
 struct Exits {
@@ -266,20 +260,6 @@ impl Context {
 
     fn tell(&mut self, place: PlaceId, event: PlaceEvent) {
         self.outputs.push(Output::Tell(place, event));
-    }
-}
-
-impl Young {
-    fn is_empty(&self) -> bool {
-        self.before_first_tick.is_empty() && self.after_one_tick.is_empty() && self.after_two_ticks.is_empty()
-    }
-
-    /// Counts a tick, and returns the places that are not young any more.
-    fn tick(&mut self) -> Vec<PlaceId> {
-        let old = take(&mut self.after_two_ticks);
-        self.after_two_ticks = take(&mut self.after_one_tick);
-        self.after_one_tick = take(&mut self.before_first_tick);
-        old
     }
 }
 
