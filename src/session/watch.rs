@@ -76,6 +76,13 @@ pub(crate) enum Scope {
     Prefix,
 }
 
+/// Orders the watchers. Hundreds can share a key.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WatcherPosition {
+    pub(crate) key: Key,
+    index: usize,
+}
+
 /// A watch, and everybody who waits for it.
 struct Watch {
     id: i64,
@@ -215,12 +222,13 @@ impl Watches {
         self.lock().watches.values().any(|watch| watch.from.is_some())
     }
 
-    /// Returns all watchers in the order of their keys: from `first` to the last, and then the earlier ones.
-    pub(crate) fn watchers_from(&self, first: &Key) -> Vec<(Key, Scope, Arc<dyn Watcher>)> {
-        let state = self.lock();
+    /// Returns all watchers, in their order.
+    pub(crate) fn watchers(&self) -> Vec<(WatcherPosition, Scope, Arc<dyn Watcher>)> {
         let mut all = Vec::new();
-        for (key, watch) in state.watches.range::<Key, _>(first..).chain(state.watches.range::<Key, _>(..first)) {
-            all.extend(watch.watchers.iter().map(|watcher| (key.clone(), watch.scope, watcher.clone())));
+        for (key, watch) in &self.lock().watches {
+            for (index, watcher) in watch.watchers.iter().enumerate() {
+                all.push((WatcherPosition { key: key.clone(), index }, watch.scope, watcher.clone()));
+            }
         }
         all
     }

@@ -212,11 +212,14 @@ async fn a_check_that_fails_is_not_retried_and_ends_nothing() -> TestResult {
         let mut ticket = ours.mutex("name").enqueue().await?;
         let mut members = ours.group("group").observe().await?;
         members.next().await;
-        // A test of the silent stream has just passed, and both checks are about to be sent.
+        // The event keeps the tests of the silent stream away from the rounds.
         sleep(MOMENT).await;
         let _member = theirs.group("group").join("").await?;
         members.next().await;
-        sleep(TTL * 7 - MOMENT * 2).await;
+        sleep(TTL - MOMENT * 2).await;
+        // Goes to just before a round that checks both. Two further calls in each TTL test the stream.
+        while calls_in(&etcd, 1).await < 2 + 2 {}
+        sleep(TTL * 5).await;
         let before = etcd.calls();
         etcd.fail_next(code, text);
         etcd.fail_next(code, text);
@@ -277,6 +280,39 @@ async fn a_large_queue_leaves_the_others_their_turns() -> TestResult {
     };
     let found = async { tokio::join!(members.next(), timeout(TTL * 3 + MOMENT, guard.lost())) };
     assert_eq!(finds(&etcd, 8 + 1, found, change).await?.1?, Loss::Deleted);
+    Ok(())
+}
+
+/// The first of them are due again before the last have had their turn.
+#[tokio::test(start_paused = true)]
+async fn many_watchers_of_one_key_leave_the_others_their_turns() -> TestResult {
+    let (etcd, ours, _) = start().await?;
+    let group = ours.group("a");
+    let mut observers = try_join_all((0..320).map(|_| group.observe())).await?;
+    join_all(observers.iter_mut().map(|members| members.next())).await;
+    let guard = ours.mutex("b").lock().await?;
+    sleep(TTL * 20).await;
+    finds(&etcd, 2 + 10, guard.lost(), delete(&etcd, guard.key())).await?;
+    Ok(())
+}
+
+/// Each check makes etcd read all members.
+#[tokio::test(start_paused = true)]
+async fn the_members_of_a_group_spread_their_checks() -> TestResult {
+    const MEMBERS: u64 = 60;
+    let etcd = FakeEtcd::new();
+    let mut observers = Vec::new();
+    for _ in 0..MEMBERS {
+        let mut members = etcd.session(TTL).await?.group("group").observe().await?;
+        members.next().await;
+        observers.push(members);
+    }
+    sleep(MOMENT).await;
+    for _ in 0..12 {
+        // Each session also tests its silent stream.
+        let checks = calls_in(&etcd, 1).await - MEMBERS;
+        assert!(checks < MEMBERS / 2, "{checks}");
+    }
     Ok(())
 }
 

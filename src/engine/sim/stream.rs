@@ -86,8 +86,8 @@ impl SimStream {
     }
 
     pub(super) fn watches_of_own_keys(&self) -> Vec<Key> {
-        let watchers = self.registry.watchers_from(&Key::default()).into_iter();
-        watchers.filter(|(_, scope, _)| *scope == Scope::Deletions).map(|(key, ..)| key).collect()
+        let watchers = self.registry.watchers().into_iter();
+        watchers.filter(|(_, scope, _)| *scope == Scope::Deletions).map(|(position, ..)| position.key).collect()
     }
 
     pub(super) fn take_notices(&self) -> Vec<Notice> {

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
+use super::WatcherPosition;
 use crate::clock::Moment;
 use crate::engine::messages::CheckProgress;
 use crate::error::{CallError, Verdict};
-use crate::name::Key;
 use crate::session::core::Core;
 
 const REQUESTS_PER_ROUND: usize = 32;
@@ -26,7 +26,7 @@ const ROUND_LEAD: Duration = Duration::from_millis(263);
 pub(super) async fn run(core: &Arc<Core>) {
     let mut rounds = interval_at(Instant::now() + core.ttl.saturating_sub(ROUND_LEAD), core.ttl);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let mut next = Key::default();
+    let mut next = WatcherPosition::default();
     loop {
         rounds.tick().await;
         let is_renewed = core.present_lease().is_some_and(|lease| Moment::now().since(lease.sent()) < lease.ttl / 2);
@@ -36,15 +36,18 @@ pub(super) async fn run(core: &Arc<Core>) {
     }
 }
 
-/// Gives each watcher its turn, from the watch of the key `first` on. Returns where the next round begins.
-fn send_round(core: &Core, first: Key) -> Key {
+/// Gives each watcher its turn, from the `first` on. Returns where the next round begins.
+fn send_round(core: &Core, first: WatcherPosition) -> WatcherPosition {
     let mut left = REQUESTS_PER_ROUND;
-    for (key, scope, watcher) in core.watches.watchers_from(&first) {
+    let mut watchers = core.watches.watchers();
+    let earlier = watchers.partition_point(|(position, ..)| *position < first);
+    watchers.rotate_left(earlier);
+    for (position, scope, watcher) in watchers {
         loop {
             if left == 0 {
-                return key;
+                return position;
             }
-            let progress = watcher.clone().check(&key, scope);
+            let progress = watcher.clone().check(&position.key, scope);
             left -= usize::from(progress != CheckProgress::NotDue);
             if progress != CheckProgress::SentOneOfMore {
                 break;
