@@ -1065,9 +1065,10 @@ fn fleet_comes_back(plan: &mut Plan, members: usize, route: Route) -> &mut Plan 
     comes_back(plan, FLEET as u64)
 }
 
+/// About one seed in a hundred takes longer: it freezes a starved etcd behind a balancer.
 #[test]
 fn comeback() {
-    simulate(|plan| _ = comes_back(plan.any_size(), 10));
+    simulate(|plan| _ = comes_back(plan.any_size(), 10).with_bad_luck_in(Unlucky::Hundredth, Comeback, 90_000));
 }
 
 #[test]
