@@ -218,7 +218,7 @@ async fn a_check_that_fails_is_not_retried_and_ends_nothing() -> TestResult {
         members.next().await;
         sleep(TTL - MOMENT * 2).await;
         // Goes to just before a round that checks both. Two further calls in each TTL test the stream.
-        while calls_in(&etcd, 1).await < 2 + 2 {}
+        timeout(TTL * 8, async { while calls_in(&etcd, 1).await < 2 + 2 {} }).await?;
         sleep(TTL * 5).await;
         let before = etcd.calls();
         etcd.fail_next(code, text);

@@ -175,7 +175,10 @@ async fn a_waiter_needs_no_round_trip_to_pass_one_of_its_session_that_has_given_
     let (held, impatient, mut next) = (mutex.lock().await?, mutex.enqueue().await?, mutex.enqueue().await?);
     sleep(ROUND_TRIP * 10).await;
     let begun = Instant::now();
-    drop((impatient, held));
+    drop(impatient);
+    // Until this task waits, it could take the place over.
+    sleep(ROUND_TRIP / 100).await;
+    drop(held);
     let _guard = holds(&mut next).await?;
     assert!(begun.elapsed() < ROUND_TRIP / 2, "{:?}", begun.elapsed());
     Ok(())
