@@ -146,10 +146,10 @@ impl View {
     fn sorted<'a>(&self, model: &'a Model) -> Vec<Listed<'a>> {
         let mut names = model.listed();
         names.retain(|listed| listed.name.contains(&self.filter));
-        // The names are in alphabetical order, and equals stay in that order.
+        // The names are in alphabetical order, and equals stay in that order. To count the waiters walks the queue.
         match self.sort {
-            Sort::Activity => names.sort_by_key(|listed| Reverse((listed.handoffs(), listed.waiting()))),
-            Sort::Waiters => names.sort_by_key(|listed| Reverse((listed.waiting(), listed.handoffs()))),
+            Sort::Activity => names.sort_by_cached_key(|listed| Reverse((listed.handoffs(), listed.waiting()))),
+            Sort::Waiters => names.sort_by_cached_key(|listed| Reverse((listed.waiting(), listed.handoffs()))),
             Sort::Name => {}
         }
         names
