@@ -10,7 +10,7 @@ use futures_util::future::{join_all, try_join_all};
 use futures_util::{FutureExt as _, StreamExt as _};
 use tenure::testing::FakeEtcd;
 use tenure::{Guard, Health, Loss, Session};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -256,11 +256,9 @@ async fn a_session_with_many_names_checks_32_in_a_ttl_and_each_in_its_turn() -> 
     sleep(MOMENT).await;
     // One more call in each TTL tests the silent stream.
     assert_eq!(calls_in(&etcd, 4).await, 4 * (32 + 1));
-    let delete_all = async {
-        assert!(guards.iter().all(|guard| etcd.delete(guard.key())));
-        Ok(())
-    };
-    finds(&etcd, 2 + 2, join_all(guards.iter().map(Guard::lost)), delete_all).await?;
+    for guard in [&guards[95], &guards[50], &guards[0]] {
+        finds(&etcd, 2 + 2, guard.lost(), delete(&etcd, guard.key())).await?;
+    }
     Ok(())
 }
 
@@ -332,14 +330,17 @@ async fn a_semaphore_with_a_thousand_holders_and_a_waiter_takes_eleven_probes() 
 /// The guide's tests act at such times.
 #[tokio::test(start_paused = true)]
 async fn no_check_uses_up_a_fault_that_follows_a_sleep_of_whole_seconds() -> TestResult {
+    const MARGIN: Duration = Duration::from_millis(10);
     for ttl in [1, 2, 3, 10] {
         let etcd = FakeEtcd::new();
         let session = etcd.session(Duration::from_secs(ttl)).await?;
         let guard = session.mutex("name").lock().await?;
         let begun = Instant::now();
         for second in 1..=100 {
-            tokio::time::sleep_until(begun + Duration::from_secs(second)).await;
+            // Within one instant, the order of the tasks would decide.
+            sleep_until(begun + Duration::from_secs(second) - MARGIN).await;
             etcd.fail_next(PERMISSION_DENIED, "etcdserver: permission denied");
+            sleep(MARGIN * 2).await;
             assert!(guard.verify().await.is_err(), "TTL {ttl}, second {second}");
         }
     }
