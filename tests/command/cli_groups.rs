@@ -93,6 +93,33 @@ async fn other_keys_of_a_group_are_no_finding_and_no_waiter() -> TestResult {
     .await
 }
 
+#[tokio::test]
+async fn a_key_that_takes_a_number_is_a_finding_while_somebody_waits_for_the_pool() -> TestResult {
+    on_etcd(async |world: &World| {
+        let watching = Server::start(world).await?;
+        world.client().put("pool/0/x", "y", None).await?;
+        let said = async |name| {
+            let output = soon("it ends", tenure(world, &["show", name]).output()).await?;
+            TestResult::Ok(String::from_utf8(output.stderr)?)
+        };
+        assert!(said("pool/0").await?.contains("and would block a lock or an election of this name"));
+
+        let session = session(world, "one").await?;
+        let pool = session.numbers("pool", 1);
+        let waiter = tokio::spawn(async move { pool.take().await.map(drop) });
+        let warning = "the key pool/0/x has no lease: it does not expire, and blocks this name";
+        // One server has watched the key, and the other has read it.
+        for server in [watching, Server::start(world).await?] {
+            until("the finding", async || server.get("/news/0").await.unwrap().body.contains(warning)).await;
+        }
+        assert!(said("pool").await?.contains(warning));
+        world.client().delete("pool/0/x", None).await?;
+        soon("it has the number", waiter).await??;
+        Ok(session.close().await?)
+    })
+    .await
+}
+
 /// In a terminal, Ctrl-C reaches `tenure` and what is before it in a pipeline; another process may interrupt `tenure`
 /// alone. `script` of util-linux provides the terminal.
 #[cfg(target_os = "linux")]

@@ -43,6 +43,27 @@ pub(crate) struct Place {
     pub(crate) may_hide_lease: bool,
 }
 
+/// Whether somebody holds a name or waits for it. If not, the keys below it may be other data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    InUse,
+    Unused,
+}
+
+impl Usage {
+    /// Says what a foreign key does to such a name.
+    pub(crate) fn effect_of_key(self) -> &'static str {
+        match self {
+            Self::InUse => "blocks this name",
+            Self::Unused => "would block a lock or an election of this name",
+        }
+    }
+
+    pub(crate) fn of<'a>(mut contenders: impl Iterator<Item = &'a Place>) -> Self {
+        if contenders.any(|place| place.waiter.lease() != 0) { Self::InUse } else { Self::Unused }
+    }
+}
+
 impl Place {
     pub(crate) fn new(waiter: Waiter) -> Self {
         Self::at(waiter.key().as_bytes().into(), waiter)
@@ -121,10 +142,10 @@ impl Place {
     }
 
     /// For a key without a lease: what that means, and what to do.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self, usage: Usage) -> Option<String> {
         let key = (self.waiter.lease() == 0).then(|| self.waiter.key())?;
         let advice = self.removal().map(|removal| format!("; if nobody needs it: {removal}")).unwrap_or_default();
-        Some(format!("the key {key} has no lease: it does not expire, and blocks this name{advice}"))
+        Some(format!("the key {key} has no lease: it does not expire, and {}{advice}", usage.effect_of_key()))
     }
 
     pub(crate) fn kind(&self) -> &'static str {
@@ -225,7 +246,8 @@ impl Queue {
 
     /// Warns of the first key without a lease that is in the way.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.contenders().find_map(Place::warning)
+        let usage = Usage::of(self.contenders());
+        self.contenders().find_map(|place| place.warning(usage))
     }
 
     /// Returns the keys that hold or wait. A member waits for nobody, so other keys play no part in a group, until

@@ -2,7 +2,7 @@
 
 use tenure::{Kind, Session, Waiter};
 
-use crate::cluster::queues::{Place, Queue};
+use crate::cluster::queues::{Place, Queue, Usage};
 
 /// How many holders, and how many waiters, are named.
 const MAX_NAMED_ENTRIES: usize = 3;
@@ -24,7 +24,7 @@ pub(crate) async fn ahead(session: &Session, name: &str) -> String {
     let owned = queue.iter().filter(|place| place.waiter.lease() != 0);
     let (holders, waiters): (Vec<_>, _) = owned.partition(|place| place.holds);
     // Also in a group, each key is in the way of this session's lock.
-    let warning = queue.iter().find_map(Place::warning);
+    let warning = queue.iter().find_map(|place| place.warning(Usage::InUse));
     let parts = [named("held by", &holders), named("waiting ahead:", &waiters), group, warning];
     let parts: Vec<_> = parts.into_iter().flatten().collect();
     if parts.is_empty() { String::new() } else { format!(": {}", parts.join("; ")) }

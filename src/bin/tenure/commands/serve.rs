@@ -93,6 +93,7 @@ async fn run(common: &Common, serve: Serve, output: Output) -> Result<Exit, Fail
 
 fn show(summary: &mut Summary, live: &mut Live) -> Arc<Shown> {
     live.tick();
+    live.model.want_leases_of_numbers();
     let away = live.away.as_ref().map(|(why, _)| why.as_str());
     Arc::new(summary.show(&live.model, away, SystemTime::now()))
 }

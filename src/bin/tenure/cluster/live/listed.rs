@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use crate::cluster::jobs::{JOB, JobReport};
 use crate::cluster::pools::POOL;
-use crate::cluster::queues::{Place, Queue};
+use crate::cluster::queues::{Place, Queue, Usage};
 use crate::cluster::sessions::Sessions;
 
 #[derive(Default)]
@@ -38,6 +38,12 @@ impl Name {
         !self.is_idle() || !self.handoffs.is_empty()
     }
 
+    /// Returns the name and the count of a pool, if its entries wait for a number of that.
+    pub(super) fn awaited_pool(&self) -> Option<(&str, u32)> {
+        let (pool, count) = self.pool.as_ref()?;
+        (*pool == self.queue.name && !self.is_idle()).then_some((pool, *count))
+    }
+
     /// Leaves it without entries.
     pub(super) fn take_queue(&mut self) -> Queue {
         let empty = Queue::new(self.queue.name.clone(), Vec::new());
@@ -61,18 +67,25 @@ pub(crate) struct Listed<'a> {
     names: Vec<&'a Name>,
     /// For a pool: the count that was stated last.
     count: Option<u32>,
+    /// For a pool that somebody waits for: the keys below its numbers. A foreign one takes its number, too.
+    numbers: Vec<&'a Queue>,
     /// A job has a line also while nobody runs it.
     pub(crate) job: Option<JobReport>,
 }
 
 impl<'a> Listed<'a> {
-    pub(super) fn new(line: Cow<'a, str>, mut names: Vec<&'a Name>, job: Option<JobReport>) -> Self {
+    pub(super) fn new(
+        line: Cow<'a, str>,
+        mut names: Vec<&'a Name>,
+        numbers: Vec<&'a Queue>,
+        job: Option<JobReport>,
+    ) -> Self {
         // Names that were used a moment ago do not decide what the line is now. Number 2 comes before number 10, and
         // the waiters of a pool come last.
         names.sort_by_key(|name| (name.is_idle(), name.queue.name == line, name.queue.name.len()));
         let pool = names.first().and_then(|name| name.pool.as_ref());
         let count = pool.filter(|(pool, _)| *pool == line).map(|(_, count)| *count);
-        Self { name: line, names, count, job }
+        Self { name: line, names, count, numbers, job }
     }
 
     pub(crate) fn kind(&self) -> &'static str {
@@ -113,8 +126,15 @@ impl<'a> Listed<'a> {
         self.names.iter().flat_map(|name| name.queue.contenders())
     }
 
+    pub(crate) fn usage(&self) -> Usage {
+        Usage::of(self.contenders())
+    }
+
+    /// Warns of the first key without a lease that is in the way.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.names.iter().find_map(|name| name.queue.warning())
+        let usage = self.usage();
+        let below_numbers = self.numbers.iter().flat_map(|keys| keys.iter()).filter(|place| !place.may_hide_lease);
+        self.contenders().chain(below_numbers).find_map(|place| place.warning(usage))
     }
 
     pub(crate) fn holders(&self) -> impl Iterator<Item = &'a Place> {

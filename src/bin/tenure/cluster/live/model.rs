@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::mem;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use tenure::etcd_client::{Event, EventType, KeyValue};
@@ -18,6 +19,7 @@ use crate::cluster::jobs::{JobReport, Jobs};
 use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
+use crate::numbered::numbered;
 use crate::options::Scope;
 
 /// The time over which hand-offs are counted. A name is also kept for this long after its last holder has gone.
@@ -241,6 +243,23 @@ impl Model {
         }
     }
 
+    /// Does the same for the numbers of each pool that somebody waits for.
+    pub(crate) fn want_leases_of_numbers(&mut self) {
+        let numbers = self.names.values().flat_map(|name| self.awaited_numbers(name));
+        for number in numbers.map(|keys| keys.name.clone()).collect::<Vec<_>>() {
+            self.want_leases(&number);
+        }
+    }
+
+    /// Returns the keys below each number of the pool that `waiters` wait for, also if they are no queue.
+    fn awaited_numbers(&self, waiters: &Name) -> Vec<&Queue> {
+        let Some((pool, count)) = waiters.awaited_pool() else { return Vec::new() };
+        let queues = self.names.range(names_of_numbers(pool)).map(|(_, name)| &name.queue);
+        let others = self.others.range(names_of_numbers(pool)).map(|(_, keys)| keys);
+        let is_number = |keys: &&Queue| numbered(&keys.name).is_some_and(|(of, number)| of == pool && number < count);
+        queues.chain(others).filter(is_number).collect()
+    }
+
     /// Returns the entries of a name: its queue, or who has the numbers of a pool and who waits for one.
     pub(crate) fn entries(&self, name: &str) -> Vec<&Place> {
         match self.pool(name) {
@@ -259,8 +278,7 @@ impl Model {
 
     /// Returns the line of the pool `name`, if it is one.
     pub(crate) fn pool(&self, name: &str) -> Option<Listed<'_>> {
-        // `:` follows the digits.
-        let numbers = self.names.range(format!("{name}/0")..format!("{name}/:")).map(|(_, number)| number);
+        let numbers = self.names.range(names_of_numbers(name)).map(|(_, number)| number);
         let mut pools = self.names.get(name).into_iter().chain(numbers).filter_map(|known| known.queue.pool());
         if !pools.any(|(pool, _)| pool == name) {
             return None;
@@ -288,9 +306,10 @@ impl Model {
         for job in self.jobs.names() {
             lines.entry(job.into()).or_default();
         }
-        let listed = |(line, names): (Cow<'a, str>, _)| {
+        let listed = |(line, names): (Cow<'a, str>, Vec<&'a Name>)| {
             let job = self.job(&line);
-            Listed::new(line, names, job)
+            let numbers = names.iter().flat_map(|name| self.awaited_numbers(name)).collect();
+            Listed::new(line, names, numbers, job)
         };
         lines.into_iter().map(listed).collect()
     }
@@ -324,6 +343,11 @@ impl Model {
     pub(crate) fn learn(&mut self, lease: i64, answer: Option<(Duration, Duration)>) {
         self.leases.insert(lease, Lease { asked: self.now, answer });
     }
+}
+
+/// Returns a range with all names `POOL/N`. `:` follows the digits.
+fn names_of_numbers(pool: &str) -> Range<String> {
+    format!("{pool}/0")..format!("{pool}/:")
 }
 
 #[cfg(test)]

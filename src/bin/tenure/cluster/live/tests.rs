@@ -16,7 +16,7 @@ use super::listed::Listed;
 use super::*;
 use crate::args::Arguments;
 use crate::cluster::partitions::of_group;
-use crate::cluster::queues::Place;
+use crate::cluster::queues::Usage;
 use crate::commands::list::{object, queues};
 
 const LEASES: [i64; 2] = [0x1111_1111_1111_1111, 0x2222_2222_2222_2222];
@@ -74,7 +74,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn shown(model: &Model) -> Value {
     let line = |listed: &Listed<'_>| {
         let entries: Vec<_> = listed.places().map(|place| object(place, &model.sessions, None)).collect();
-        let findings: Vec<_> = listed.contenders().map(Place::warning).collect();
+        let findings: Vec<_> = listed.contenders().map(|place| place.warning(Usage::InUse)).collect();
         json!([listed.name, listed.kind(), listed.held_by(&model.sessions, 9), listed.waiting(), entries, findings])
     };
     let listed = model.listed();

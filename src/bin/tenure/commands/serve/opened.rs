@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::cluster::jobs::JobReport;
 use crate::cluster::live::model::Model;
 use crate::cluster::partitions::of_group;
-use crate::cluster::queues::{Place, Queue};
+use crate::cluster::queues::{Place, Queue, Usage};
 use crate::commands::list::object;
 
 /// How many rows a table has at most. The others are counted.
@@ -52,8 +52,9 @@ fn table<T>(all: &[T], row: impl Fn(&T) -> Value) -> Value {
 /// These keys may be the data of another program, so the page names only one of them.
 fn blockage(keys: &Queue) -> Option<String> {
     let key = keys.iter().next()?.waiter.key();
-    let warning = keys.iter().filter(|place| !place.may_hide_lease).find_map(Place::warning);
-    warning.or_else(|| Some(format!("the key {key} blocks this name until it is deleted or its lease ends")))
+    let warning = keys.iter().filter(|place| !place.may_hide_lease).find_map(|place| place.warning(Usage::Unused));
+    let effect = Usage::Unused.effect_of_key();
+    warning.or_else(|| Some(format!("the key {key} {effect} until it is deleted or its lease ends")))
 }
 
 fn facts(job: &JobReport) -> Vec<(&'static str, String)> {

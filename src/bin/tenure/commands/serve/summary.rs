@@ -10,7 +10,7 @@ use crate::cluster::jobs::JobReport;
 use crate::cluster::live::listed::Listed;
 use crate::cluster::live::model::Model;
 use crate::cluster::pools::POOL;
-use crate::cluster::queues::{PARTITION, Place};
+use crate::cluster::queues::{PARTITION, Place, Usage};
 
 /// How long hand-offs are counted for one point of a name's line, and how many points it has: five minutes.
 const POINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -308,8 +308,7 @@ impl Summary {
         }
 
         // Keys that keep nobody waiting may be other data, and an alert for them would never end.
-        let is_in_use = listed.contenders().any(|place| place.waiter.lease() != 0);
-        if let Some(warning) = listed.warning().filter(|_| is_in_use) {
+        if let Some(warning) = listed.warning().filter(|_| listed.usage() == Usage::InUse) {
             find(Concern::BlockedLock, warning);
         }
 

@@ -67,6 +67,23 @@ fn a_key_without_a_lease_is_reported() {
     assert_eq!(findings, [format!("{finding}; if nobody needs it: etcdctl del a/by-hand")]);
 }
 
+/// The first key looks like other data, and the second like a lock of its own.
+#[test]
+fn a_key_that_takes_a_number_is_reported_while_somebody_waits_for_the_pool() {
+    let waiter = r#"{"identity":"one","kind":"mutex","pool":{"count":1}}"#;
+    for (key, findings) in [("pool/0/x", 1), ("pool/0/0", 1), ("pool/1/x", 0), ("pool/00/x", 0)] {
+        let mut page = Page::new();
+        page.model.apply(&[put(key, "", 5)]);
+        assert_eq!(page.findings_after(0), [""; 0]);
+        page.model.apply(&[put("pool/1-0", waiter, 6)]);
+        let found = page.findings_after(0);
+        assert_eq!(found.len(), findings, "{key}");
+        assert!(found.iter().all(|found| found.starts_with(&format!("pool: the key {key} has no lease"))), "{found:?}");
+        page.model.apply(&[gone("pool/1-0", 7)]);
+        assert_eq!(page.findings_after(0), [""; 0]);
+    }
+}
+
 /// The page lists only the first findings.
 #[test]
 fn a_blocked_lock_comes_before_other_findings() {
