@@ -337,7 +337,7 @@ async fn a_search_finds_any_holder_and_stays_while_a_name_is_opened() -> TestRes
     browser.close().await
 }
 
-/// Names come and go above the pointer, a row above it grows, and a finding appears above the list.
+/// Names come and go above the pointer, a holder above it gets a long identity, and a finding appears.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
 async fn rows_keep_their_places_under_the_pointer() -> TestResult {
@@ -402,15 +402,24 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
         let lease = world.client().lease_grant(600, None).await?.id();
         block(world, (100..203).map(|number| format!("n{number}")), lease).await?;
         let server = Server::start(world).await?;
-        let aim = place_of("#attention", "n102");
+        let aim = place_of("#attention", "n101");
         browser.open(&format!("http://{}/", server.address)).await?;
         browser.sees(&shows("Needs attention (103)"), json!(true)).await;
         let place = browser.run(&aim).await;
         move_mouse(&browser, &place).await?;
-        world.client().delete("n100/by-hand", None).await?;
-        browser.sees(&shows("Needs attention (102)"), json!(true)).await;
-        assert_eq!(browser.run(&shows("n100: this finding is gone")).await, true);
+
+        // A new finding pushes the last one out of the list, although that still holds.
+        block(world, ["n0".to_owned()], lease).await?;
+        browser.sees(&shows("Needs attention (104)"), json!(true)).await;
+        assert_eq!(browser.run("return document.querySelectorAll('#attention .gone').length").await, 0);
+        assert_eq!(browser.run(&shows("n199: gone, or no longer among the most urgent")).await, true);
+        for number in [100, 200, 201, 202] {
+            world.client().delete(format!("n{number}/by-hand"), None).await?;
+        }
+        browser.sees(&shows("n100: this finding is gone"), json!(true)).await;
         assert_eq!(browser.run(&aim).await, place);
+        move_mouse(&browser, &json!({ "x": 1, "y": 1 })).await?;
+        browser.sees("return document.querySelector('#attention a').textContent", json!("n0")).await;
         world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
@@ -421,52 +430,69 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
-async fn the_top_stays_within_reach_and_nothing_jumps_when_the_pointer_leaves() -> TestResult {
+async fn no_row_moves_when_findings_holders_or_the_notice_come_and_go() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
         let lease = world.client().lease_grant(600, None).await?.id();
-        hold(world, "a", lease).await?;
+        let long = session(world, &"a long identity ".repeat(9)).await?;
+        let layout = "return [scrollY, ...['header', '#overview [href$=a]', '#overview [href$=b]']
+                          .map(part => document.querySelector(part)?.getBoundingClientRect().top)]";
+        for width in [1000, 400] {
+            browser.call("POST", "/window/rect", &json!({ "width": width, "height": 700 })).await?;
+            hold(world, "a", lease).await?;
+            hold(world, "b", lease).await?;
+            let mut server = Server::start(world).await?;
+            browser.open(&format!("http://{}/", server.address)).await?;
+            browser.sees(&cells_of("#overview", 1), json!([["a"], ["b"]])).await;
+            assert_eq!(browser.run(&shows("Nothing needs attention")).await, true);
+            let before = browser.run(layout).await;
+            let stays_with = async |words: &str| {
+                browser.sees(&shows(words), json!(true)).await;
+                assert_eq!(browser.run(layout).await, before, "{width} px, {words}");
+            };
+
+            let _waiting = long.mutex("a").enqueue().await?;
+            block(world, (0..30).map(|number| format!("n{number}")), lease).await?;
+            stays_with("Needs attention (30)").await;
+            world.client().delete(format!("a/{lease:x}"), None).await?;
+            stays_with("a long identity").await;
+            world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
+            stays_with("Nothing needs attention").await;
+            server.child.kill().await?;
+            stays_with("Cut off").await;
+            assert_eq!(browser.run(&shows("Nothing needs attention")).await, false);
+        }
+        world.client().lease_revoke(lease).await?;
+        Ok(long.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn tab_passes_the_findings_and_the_arrow_keys_reach_each() -> TestResult {
+    const TAB: &str = "\u{E004}";
+    const DOWN: &str = "\u{E015}";
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        block(world, (100..200).map(|number| format!("n{number}")), lease).await?;
         let server = Server::start(world).await?;
-        let (aim, aside) = (place_of("#overview", "a"), json!({ "x": 1, "y": 1 }));
-        let top = "return Math.round(document.querySelector('header').getBoundingClientRect().top)";
-        let stays_at = async |place: &Value| {
-            assert_eq!(browser.run(&aim).await, *place);
-            move_mouse(&browser, &aside).await?;
-            next_news(world, &browser).await?;
-            assert_eq!(browser.run(&aim).await, *place);
-            TestResult::Ok(())
+        let focus_after = async |keys: &[&str]| {
+            let press = |key| ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
+            let actions: Vec<_> = keys.iter().flat_map(press).collect();
+            browser
+                .call("POST", "/actions", &json!({ "actions": [{ "type": "key", "id": "keys", "actions": actions }] }))
+                .await?;
+            TestResult::Ok(browser.run("return document.activeElement.id || document.activeElement.textContent").await)
         };
         browser.open(&format!("http://{}/", server.address)).await?;
-        browser.sees(&cells_of("#overview", 1), json!([["a"]])).await;
-
-        // Findings come, and push the top out of the window.
-        let place = browser.run(&aim).await;
-        move_mouse(&browser, &place).await?;
-        block(world, (0..7).map(|number| format!("n{number}")), lease).await?;
-        browser.sees(&shows("Needs attention (7)"), json!(true)).await;
-        assert_eq!(browser.run(&format!("{top} + scrollY >= 0")).await, true);
-        stays_at(&place).await?;
-
-        // If the user has left, the page shows them after all.
-        browser.run(&skip(60)).await;
-        browser.sees(top, json!(0)).await;
-
-        // They go while the page cannot scroll up.
-        let place = browser.run(&aim).await;
-        move_mouse(&browser, &place).await?;
+        browser.sees(&shows("Needs attention (100)"), json!(true)).await;
+        assert_eq!(focus_after(&[TAB, TAB]).await?, "n100");
+        assert_eq!(focus_after(&[DOWN; 99]).await?, "n199");
+        assert_eq!(focus_after(&[TAB]).await?, "search");
         world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
-        browser.sees(&shows("Needs attention"), json!(false)).await;
-        stays_at(&place).await?;
-
-        // New findings take their room, and the rest goes although the mouse moves beside the list.
-        let room = browser.run(top).await;
-        block(world, ["n0".to_owned()], lease).await?;
-        browser.sees(&format!("{top} < {room}"), json!(true)).await;
-        browser.run(&skip(40)).await;
-        move_mouse(&browser, &json!({ "x": 2, "y": 2 })).await?;
-        browser.run("const later = Date.now() + 20_000; Date.now = () => later").await;
-        browser.sees(top, json!(0)).await;
-        world.client().delete("n0/by-hand", None).await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
     })
@@ -547,7 +573,7 @@ async fn on_a_touch_screen_a_tap_opens_no_other_name_than_the_user_saw() -> Test
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
-async fn the_findings_come_back_at_the_same_place() -> TestResult {
+async fn the_findings_come_back_at_the_same_place_but_not_after_a_reload() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
         let lease = world.client().lease_grant(600, None).await?.id();
@@ -561,8 +587,14 @@ async fn the_findings_come_back_at_the_same_place() -> TestResult {
         browser.open(&format!("{list}?name=n117")).await?;
         world.client().delete("n100/by-hand", None).await?;
         browser.sees(&shows("Needs attention (29)"), json!(true)).await;
-        browser.open(&list).await?;
+        browser.call("POST", "/back", &json!({})).await?;
         browser.sees(&is_near(&aim, &place), json!(true)).await;
+        browser.sees("return document.querySelector('#attention p').textContent[0]", json!("↑")).await;
+
+        browser.call("POST", "/refresh", &json!({})).await?;
+        browser.sees(&shows("Needs attention (29)"), json!(true)).await;
+        let rest = "return [document.querySelector('#attention ul').scrollTop, document.querySelector('#attention p').textContent[0]]";
+        assert_eq!(browser.run(rest).await, json!([0, "↓"]));
         world.client().delete("n", Some(DeleteOptions::new().with_prefix())).await?;
         world.client().lease_revoke(lease).await?;
         Ok(())
@@ -653,7 +685,9 @@ async fn a_name_that_other_data_blocks_is_not_called_free() -> TestResult {
         // One server has watched the keys, and the other has read them.
         let servers = [early, Server::start(world).await?];
         for server in &servers {
-            for (name, words) in [("orders/9", "the key orders/9/state blocks this name"), ("orders/8", cure)] {
+            for (name, words) in
+                [("orders/9", "the key orders/9/state would block a lock or an election"), ("orders/8", cure)]
+            {
                 browser.open(&format!("http://{}/?name={name}", server.address)).await?;
                 browser.sees(&shows(words), json!(true)).await;
                 assert_eq!(browser.run(&shows("Nobody holds")).await, false);

@@ -138,7 +138,7 @@ async fn the_page_of_a_job_shows_its_error_as_text() -> TestResult {
         let last = "return document.querySelector('#job div:last-child dd')?.textContent";
         equals("the error", json!(error), async || browser.run(last).await).await;
         until("it is a finding", async || {
-            browser.run("return !document.querySelector('#attention').hidden").await == true
+            browser.run("return document.querySelectorAll('#attention li').length").await == 1
         })
         .await;
         assert_eq!(

@@ -61,6 +61,7 @@ pub(super) fn routes(
     // and `..` from a path.
     let internal = [
         ("/modules/draw.js", file(JAVASCRIPT, include_str!("page/modules/draw.js"))),
+        ("/modules/findings.js", file(JAVASCRIPT, include_str!("page/modules/findings.js"))),
         ("/modules/list.js", file(JAVASCRIPT, include_str!("page/modules/list.js"))),
         ("/modules/news.js", file(JAVASCRIPT, include_str!("page/modules/news.js"))),
         ("/modules/opened.js", file(JAVASCRIPT, include_str!("page/modules/opened.js"))),
@@ -97,7 +98,7 @@ async fn guard(State(listens_on): State<IpAddr>, request: Request, next: Next) -
     let set: [(HeaderName, &'static str); 4] = [
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (REFERRER_POLICY, "no-referrer"),
+        (REFERRER_POLICY, "same-origin"),
         (CACHE_CONTROL, "no-store"),
     ];
     for (name, value) in set {

@@ -77,12 +77,15 @@ function drawRow([title, kind, holder, held, lease, waiting, handoffs], key) {
   title.parentElement?.classList.toggle("gone", !name);
   if (!name) {
     text(holder, "(gone)");
+    holder.removeAttribute("title");
     for (const cell of [held, lease, waiting, handoffs]) text(cell, "");
     return;
   }
   content(title, linkTo(name.name, name.group));
   text(kind, name.kind);
   text(holder, heldBy(name));
+  // The cell has one line.
+  attribute(holder, "title", heldBy(name));
   text(held, name.held && (name.held.at_least ? "≥ " : "") + duration(now - name.held.since));
   text(lease, leases.get(name.lease)?.map(duration).join(" of "));
   text(waiting, name.waiting || "");
@@ -189,14 +192,22 @@ function restorePlace(scrolling, place) {
   if (first && place.scrolled > 0) scrolling.box.scrollBy(0, first.rowTop - place.rowTop);
 }
 
+/** By the browser's button, or by a link on the page of a name. Any other visit begins at the top. */
+function hasGoneBack() {
+  const [visit] = /** @type {PerformanceNavigationTiming[]} */ (performance.getEntriesByType("navigation"));
+  return visit.type === "back_forward" || (visit.type === "navigate" && document.referrer.includes("?"));
+}
+
 /** @param {import("./news.js").News} news */
 export function takeList(news) {
   const isFirst = !now;
   learn(news);
   drawList();
   if (!isFirst) return;
-  restorePlace(scrollingNames, view.names);
-  restorePlace(scrollingFindings, view.findings);
+  if (hasGoneBack()) {
+    restorePlace(scrollingNames, view.names);
+    restorePlace(scrollingFindings, view.findings);
+  }
   addEventListener("pagehide", () =>
     changeView({ names: placeIn(scrollingNames), findings: placeIn(scrollingFindings) }),
   );

@@ -1,0 +1,60 @@
+// The box of findings, which all pages have. Its height is fixed, so it says what is out of sight.
+
+import { $, attribute, child, children, content, linkTo, text } from "./draw.js";
+import { keysToDraw } from "./pointer.js";
+
+const list = $("#attention ul");
+let unlisted = 0; // findings that the server only counts
+
+/**
+ * Draws a finding that keeps its place under the pointer, although the server does not list it any more.
+ * @param {HTMLElement} item
+ */
+function drawMissing(item) {
+  item.style.minHeight ||= `${item.getBoundingClientRect().height}px`;
+  item.className = unlisted ? "unlisted" : "gone";
+  text(child(item, "span"), unlisted ? ": gone, or no longer among the most urgent" : ": this finding is gone");
+}
+
+function drawRest() {
+  const box = list.getBoundingClientRect();
+  const items = [...list.querySelectorAll("li:not(.gone, .unlisted)")].map((item) => item.getBoundingClientRect());
+  const above = items.filter(({ top }) => top < box.top - 1).length;
+  const below = items.filter(({ bottom }) => bottom > box.bottom + 1).length;
+  const parts = [above && `↑ ${above} more`, below && `↓ ${below} more`, unlisted && `${unlisted} not listed`];
+  text($("#attention p"), parts.filter(Boolean).join(" · "));
+}
+
+/** @param {import("./news.js").News} news */
+export function drawFindings({ attention, more_attention }) {
+  unlisted = more_attention;
+  // The figures in a finding change, and its element stays.
+  const findings = new Map(attention.map((found) => [`${found.name}\0${found.what.replace(/\d/g, "")}`, found]));
+  const keys = keysToDraw(list, [...findings.keys()]);
+  children(list, "li", keys, String, (item, key) => {
+    const found = findings.get(key);
+    if (found) {
+      item.removeAttribute("class");
+      item.removeAttribute("style");
+      content(item, linkTo(found.name, found.group));
+      text(child(item, "span"), `: ${found.what}`);
+    } else {
+      drawMissing(/** @type {HTMLElement} */ (item));
+    }
+    // Tab stops only at the first one. The arrow keys lead to the others.
+    attribute(child(item, "a"), "tabindex", key === keys[0] ? "0" : "-1");
+  });
+  const count = attention.length + unlisted;
+  text($("#attention h2"), count ? `Needs attention (${count})` : "Nothing needs attention");
+  $("#attention").classList.toggle("found", count > 0);
+  drawRest();
+}
+
+list.addEventListener("scroll", drawRest);
+list.addEventListener("keydown", (event) => {
+  const item = /** @type {Element} */ (event.target).closest("li");
+  const next = { ArrowUp: item?.previousElementSibling, ArrowDown: item?.nextElementSibling }[event.key];
+  if (!next) return;
+  event.preventDefault();
+  next.querySelector("a")?.focus();
+});
