@@ -179,7 +179,7 @@ impl Engine {
 
     /// Sends the next request that checks the queue whose own keys have this `watch`.
     pub(crate) fn check(&mut self, watch: &Key) -> CheckProgress {
-        self.report(watch, |queue, context| queue.check(context, watch)).unwrap_or(CheckProgress::NotDue)
+        self.report(watch, |queue, context| queue.check(context)).unwrap_or(CheckProgress::NotDue)
     }
 
     /// The watch stream has ended, or is open again. Each watch will begin anew.

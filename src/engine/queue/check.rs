@@ -7,20 +7,15 @@
 
 use super::{Context, Queue};
 use crate::engine::messages::{CheckProgress, Failure, Op, Reply};
-use crate::engine::rule::Lane;
 use crate::name::Key;
 
 /// How many of the session's oldest waiters a check reads. The others are checked as they move up.
 const CHECKED_WAITERS: usize = 32;
 
 impl Queue {
-    /// Sends the next probe of a check. One watch of the own keys speaks for all watches of the queue.
-    pub(in crate::engine) fn check(&mut self, context: &mut Context, watch: &Key) -> CheckProgress {
-        let mut own = Lane::BOTH.into_iter().map(|lane| &self.own[lane]);
-        if own.find(|own| self.waits.watches.contains_key(*own)) != Some(watch) {
-            return CheckProgress::NotDue;
-        }
-        // A slow etcd gets no copy of what it is still working on.
+    /// Sends the next probe of a check.
+    pub(in crate::engine) fn check(&mut self, context: &mut Context) -> CheckProgress {
+        // A slow etcd gets no copy of what it is still working on. And the turn of a second lane sends nothing more.
         if self.waits.to_check.is_empty() && !self.is_checking() {
             self.waits.to_check = self.watched_keys(CHECKED_WAITERS);
         }
