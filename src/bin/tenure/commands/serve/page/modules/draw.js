@@ -63,6 +63,16 @@ export const show = (element, isShown) => element.toggleAttribute("hidden", !isS
 export const child = (parent, tag) => parent.querySelector(tag) ?? parent.appendChild(document.createElement(tag));
 
 /**
+ * Sets the text of a cell that may be cut off. Its tooltip has all of it.
+ * @param {Element} cell
+ * @param {Words} words
+ */
+export function longText(cell, words) {
+  text(child(cell, "span"), words);
+  attribute(cell, "title", String(words ?? ""));
+}
+
+/**
  * Returns the link to the page of a name, or of its group.
  * @param {string} name
  * @param {string | null} [group]

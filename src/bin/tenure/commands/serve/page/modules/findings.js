@@ -19,9 +19,11 @@ function drawMissing(item) {
 function drawRest() {
   const box = list.getBoundingClientRect();
   const items = [...list.querySelectorAll("li:not(.gone, .unlisted)")].map((item) => item.getBoundingClientRect());
-  const above = items.filter(({ top }) => top < box.top - 1).length;
-  const below = items.filter(({ bottom }) => bottom > box.bottom + 1).length;
-  const parts = [above && `↑ ${above} more`, below && `↓ ${below} more`, unlisted && `${unlisted} not listed`];
+  const parts = [
+    items.some(({ top }) => top < box.top - 2) && "↑ more above",
+    items.some(({ bottom }) => bottom > box.bottom + 2) && "↓ more below",
+    unlisted && `${unlisted} not listed`,
+  ];
   text($("#attention p"), parts.filter(Boolean).join(" · "));
 }
 

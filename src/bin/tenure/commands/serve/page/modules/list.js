@@ -1,6 +1,6 @@
 // The list of all names, with its search and its order.
 
-import { $, attribute, child, content, duration, linkTo, rows, show, text } from "./draw.js";
+import { $, attribute, child, content, duration, linkTo, longText, rows, show, text } from "./draw.js";
 import { keysToDraw } from "./pointer.js";
 
 /** @typedef {import("./news.js").Name & { line: number[], counted: number }} Listed */
@@ -76,16 +76,13 @@ function drawRow([title, kind, holder, held, lease, waiting, handoffs], key) {
   const name = names.get(key);
   title.parentElement?.classList.toggle("gone", !name);
   if (!name) {
-    text(holder, "(gone)");
-    holder.removeAttribute("title");
+    longText(holder, "(gone)");
     for (const cell of [held, lease, waiting, handoffs]) text(cell, "");
     return;
   }
   content(title, linkTo(name.name, name.group));
   text(kind, name.kind);
-  text(holder, heldBy(name));
-  // The cell has one line.
-  attribute(holder, "title", heldBy(name));
+  longText(holder, heldBy(name));
   text(held, name.held && (name.held.at_least ? "≥ " : "") + duration(now - name.held.since));
   text(lease, leases.get(name.lease)?.map(duration).join(" of "));
   text(waiting, name.waiting || "");

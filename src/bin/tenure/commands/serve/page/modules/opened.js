@@ -1,6 +1,6 @@
 // The page of one name or group.
 
-import { $, child, children, content, duration, linkTo, rows, show, text } from "./draw.js";
+import { $, child, children, content, duration, linkTo, longText, rows, show, text } from "./draw.js";
 
 /**
  * One entry of a queue.
@@ -47,7 +47,10 @@ import { $, child, children, content, duration, linkTo, rows, show, text } from 
 function fill(selector, found, keyOf, valuesOf) {
   const table = /** @type {HTMLTableElement} */ ($(selector));
   rows(table, found.rows, keyOf, (cells, row) => {
-    for (const [at, value] of valuesOf(row).entries()) content(cells[at], value);
+    for (const [at, value] of valuesOf(row).entries()) {
+      if (typeof value === "string" && table.id === "partitions") longText(cells[at], value);
+      else content(cells[at], value);
+    }
   });
   if (found.more) {
     const rest = /** @type {HTMLTableCellElement} */ (child(child(table.createTFoot(), "tr"), "td"));
@@ -121,14 +124,17 @@ export function drawOpened(name, { is_outside, blocked, occupancy, job, queue, m
     (member) => member.key,
     (member) => [member.identity, member.value, member.lease],
   );
+  // The members come last, because their table changes its height.
+  text($("#to-members a"), `Members (${members.rows.length + members.more}) ↓`);
+  show($("#to-members"), partitions.rows.length > 0);
   fill(
     "#partitions",
     partitions,
     ({ partition }) => String(partition),
     ({ partition, holder, next, token }) => [
       { ...linkTo(`${name}/${partition}`), words: String(partition) },
-      holder ?? (token && "(no member)"),
-      next,
+      holder ?? (token ? "(no member)" : ""),
+      next ?? "",
       token,
     ],
   );

@@ -3,6 +3,7 @@
 
 // All in milliseconds.
 const REST = 60_000; // after which a pointer aims at nothing. Otherwise a forgotten one would stop a list for ever
+const APPROACH = 2000; // for which a mouse that has moved may be on its way to a row
 const RENEWAL = 60_000; // for which the tables keep their order on a touch screen
 const REACTION = 1000; // between the sight of a row and the end of the tap on it
 
@@ -11,7 +12,7 @@ let pointed = null;
 let movedAt = Date.now();
 let isTouch = matchMedia("(any-pointer: coarse)").matches;
 let renewedAt = 0;
-/** @type {(Element | null)[]} The lists that keep their rows, while `steadily` draws. */
+/** @type {Element[]} The lists that keep their rows, while `steadily` draws. */
 let keeping = [];
 /** @type {WeakMap<Element, string[]>} */
 const keysOfList = new WeakMap();
@@ -49,10 +50,11 @@ function topsOfRows() {
  */
 export function steadily(draw) {
   const now = Date.now();
-  if (!isTouch) keeping = now - movedAt < REST ? [pointed] : [];
+  const keepsTables = isTouch ? now - renewedAt < RENEWAL : now - movedAt < APPROACH;
   // Not the findings: those that are gone would keep new ones out of sight.
-  else if (now - renewedAt < RENEWAL) keeping = [...document.querySelectorAll("tbody.steady")];
+  if (keepsTables) keeping = [...document.querySelectorAll("tbody.steady")];
   else renewedAt = now;
+  if (pointed && !isTouch && now - movedAt < REST) keeping.push(pointed);
   const before = topsOfRows();
   try {
     draw();
