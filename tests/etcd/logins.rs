@@ -11,7 +11,6 @@ use crate::common::proxy::Mode;
 use crate::common::rewind::{Cluster, Snapshot};
 use crate::common::tools::{self, TENURE};
 use crate::common::{self, LONG, TestResult, World, equals, on_etcd, opened, secured, soon, until};
-use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tenure::etcd_client::UserAddOptions;
 use tenure::testing::Etcd;
@@ -316,26 +315,29 @@ async fn a_password_for_a_user_who_has_none_is_refused_for_good() -> TestResult 
     Ok(())
 }
 
-/// Its checks are refused, and the watch that it has goes on.
+/// Its checks are refused, and the watches that it has go on. A new watch would be refused, so it has all of them first.
 #[tokio::test]
 async fn a_changed_password_does_not_end_an_idle_standby() -> TestResult {
-    const TTL: Duration = Duration::from_secs(3);
+    const TTL: Duration = Duration::from_secs(6);
     let world = World::start().await?;
     let root = root_session(&world, secured::options()).await?;
     let options = secured::options().with_user("user", "user");
     let session = opened(|| SessionBuilder::connect_with(world.etcd.endpoints(), options.clone()).ttl(TTL)).await?;
     let leader = root.election("ours/e").campaign("").await?;
-    let mut standby = session.election("ours/e").enqueue("").await?;
-    world.settled_requests(5.0).await;
+    let election = session.election("ours/e");
+    let standby = tokio::spawn(async move { election.campaign("").await });
+    world.settled_requests(6.0).await;
     change_password(&root, "new").await?;
-    let (begun, deadline) = (Instant::now(), session.deadline());
-    until("a check was due", async || begun.elapsed() > TTL * 7 / 6).await;
-    if session.deadline() == deadline || !session.health().get().is_safe() {
+
+    let (before, is_safe) = (world.requests().await, || session.health().get().is_safe());
+    let has_checked_twice = async || world.requests().await.since(before).txns >= 2;
+    until("two checks are refused", async || has_checked_twice().await || standby.is_finished() || !is_safe()).await;
+    if !is_safe() {
         common::skip("this etcd ends the renewals, too");
         return Ok(());
     }
-    assert!(standby.granted().now_or_never().is_none());
+    assert!(!standby.is_finished(), "{:?}", standby.await?);
     session.client().update_user(Some(("user".into(), "new".into()))).await?;
     leader.resign().await?;
-    Ok(soon("it leads", standby.granted()).await?.resign().await?)
+    Ok(soon("it leads", standby).await??.resign().await?)
 }
