@@ -251,7 +251,7 @@ impl Stage {
         ended.map(|(process, status)| format!("worker {process} ended by itself: {status}"))
     }
 
-    /// The logs of the members, and the workers' complaints.
+    /// The logs of the members and of the workers.
     pub(crate) fn copy_logs(&self, into: &Path) -> Result {
         for dir in [self.etcd.dir(), self.dir.path()] {
             for entry in std::fs::read_dir(dir)? {
@@ -267,10 +267,10 @@ impl Stage {
 
 impl Worker {
     fn spawn(program: &Path, config: &Config, history: Arc<Mutex<Vec<Event>>>) -> Result<(Self, JoinHandle<()>)> {
-        let complaints = config.file.with_file_name(format!("worker-{}.log", config.process));
+        let log = config.file.with_file_name(format!("worker-{}.log", config.process));
         let mut command = Command::new(program);
         command.env(VARIABLE, serde_json::to_string(config)?);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(complaints)?);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(std::fs::File::create(log)?);
         #[cfg(unix)]
         {
             use std::os::unix::process::CommandExt;

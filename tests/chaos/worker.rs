@@ -15,6 +15,10 @@ use tenure::{Guard, Session};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::prelude::*;
 
 use crate::check::NAMESPACE;
 use crate::history::{Event, Hold, Nanos, Process, What, now};
@@ -124,7 +128,16 @@ pub(crate) fn deadline(guard: &Guard) -> Nanos {
     at + u64::try_from(guard.deadline().remaining().as_nanos()).expect("a TTL is seconds")
 }
 
+/// Writes the troubles of the sessions to standard error, on the clock of the history. A run that fails keeps them.
+fn log_troubles() {
+    let clock: fn(&mut Writer<'_>) -> std::fmt::Result = |writer| write!(writer, "{}", now());
+    let troubles = ["tenure::client", "tenure::session", "tenure::transport"].map(|target| (target, Level::DEBUG));
+    let lines = tracing_subscriber::fmt::layer().with_timer(clock).with_ansi(false).with_writer(std::io::stderr);
+    tracing_subscriber::registry().with(Targets::new().with_targets(troubles)).with(lines).init();
+}
+
 pub(crate) fn main(config: &str) {
+    log_troubles();
     let config: Config = serde_json::from_str(config).expect("the director knows what a worker needs");
     let finish = CancellationToken::new();
     let told = finish.clone();
