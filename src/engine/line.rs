@@ -31,7 +31,20 @@ pub(super) struct Line {
 }
 
 /// Keys by their create revisions.
-type Keys = BTreeSet<(Revision, Key)>;
+#[derive(Default)]
+struct Keys {
+    all: BTreeSet<(Revision, Key)>,
+    /// Each new waiter asks for these, and must not walk the whole queue for that.
+    leaseless: BTreeSet<(Revision, Key)>,
+}
+
+/// Which keys a walk through the line visits.
+#[derive(Clone, Copy)]
+pub(super) enum Among {
+    All,
+    /// Those that may have no lease.
+    Leaseless,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Row {
@@ -60,6 +73,21 @@ pub(super) struct Span {
     pub(super) until: Revision,
 }
 
+impl Keys {
+    fn insert(&mut self, Listed { created, key, lease, .. }: &Listed) {
+        self.all.insert((*created, key.clone()));
+        if *lease == 0 {
+            self.leaseless.insert((*created, key.clone()));
+        }
+    }
+
+    fn remove(&mut self, Listed { created, key, .. }: &Listed) {
+        let entry = (*created, key.clone());
+        self.all.remove(&entry);
+        self.leaseless.remove(&entry);
+    }
+}
+
 impl Line {
     /// Notes that a key existed at a revision. Fails if it is known to be gone, with a revision at which it was.
     pub(super) fn saw(&mut self, listed: Listed, at: Revision) -> Result<(), Revision> {
@@ -70,12 +98,18 @@ impl Line {
         match self.index.get_mut(key) {
             Some(known) if known.listed.created != created => return Err(known.listed.created),
             Some(known) => {
-                known.listed = listed;
                 known.seen = known.seen.max(at);
+                let before = replace(&mut known.listed, listed.clone());
+                // A list without values may have left the lease out.
+                if before.lease != listed.lease {
+                    let row = known.row;
+                    self.row_mut(row).remove(&before);
+                    self.row_mut(row).insert(&listed);
+                }
             }
             None => {
                 let row = Row::Lane(Lane::of(key));
-                self.row_mut(row).insert((created, key.clone()));
+                self.row_mut(row).insert(&listed);
                 self.index.insert(key.clone(), Box::new(Known { listed, row, seen: at }));
             }
         }
@@ -92,9 +126,9 @@ impl Line {
 
     /// Removes the key of this name if it was created up to `until`.
     pub(super) fn remove(&mut self, key: &Key, until: Revision) -> Option<Listed> {
-        let created = self.created(key).filter(|created| *created <= until)?;
+        self.created(key).filter(|created| *created <= until)?;
         let known = self.index.remove(key)?;
-        self.row_mut(known.row).remove(&(created, key.clone()));
+        self.row_mut(known.row).remove(&known.listed);
         Some(known.listed)
     }
 
@@ -111,10 +145,10 @@ impl Line {
     /// The holder of this key has handed over, or its waiter has given up.
     pub(super) fn hand_off(&mut self, key: &Key) {
         let known = self.index.get_mut(key).expect("the line has the key of every place that has entered");
-        let entry = (known.listed.created, key.clone());
+        let listed = known.listed.clone();
         let before = replace(&mut known.row, Row::HandedOver);
-        self.row_mut(before).remove(&entry);
-        self.handed_over.insert(entry);
+        self.row_mut(before).remove(&listed);
+        self.handed_over.insert(&listed);
     }
 
     /// Notes that the line has all keys of a lane in a span. Forgets the older keys of others: nobody watches them, so
@@ -123,7 +157,7 @@ impl Line {
         let known = &mut self.complete[lane];
         let until = if known.since <= span.until { known.until.max(span.until) } else { span.until };
         *known = Span { until, ..span };
-        let older = self.row(Row::Lane(lane), Span { since: 0, until: span.since });
+        let older = self.row(Row::Lane(lane), Among::All, Span { since: 0, until: span.since });
         for key in older.map(|listed| listed.key.clone()).filter(|key| !is_own(key)).collect::<Vec<_>>() {
             self.remove(&key, span.since);
         }
@@ -142,7 +176,8 @@ impl Line {
     /// Keeps only the session's own keys, and marks them as unseen.
     pub(super) fn forget(&mut self, is_own: impl Fn(&Key) -> bool) {
         for row in [&mut self.lanes.plain, &mut self.lanes.readers, &mut self.handed_over] {
-            row.retain(|(_, key)| is_own(key));
+            row.all.retain(|(_, key)| is_own(key));
+            row.leaseless.retain(|(_, key)| is_own(key));
         }
         self.index.retain(|key, _| is_own(key));
         for known in self.index.values_mut() {
@@ -160,8 +195,8 @@ impl Line {
     }
 
     /// Returns the keys of a span that a rule waits for, the newest first.
-    pub(super) fn ahead(&self, rule: Rule, span: Span) -> impl Iterator<Item = &Listed> {
-        let newest_first = |row| self.row(row, span).rev().peekable();
+    pub(super) fn ahead(&self, among: Among, rule: Rule, span: Span) -> impl Iterator<Item = &Listed> {
+        let newest_first = |row| self.row(row, among, span).rev().peekable();
         let mut rows = [
             Some(newest_first(Row::Lane(Lane::Plain))),
             rule.waits_for().contains(&Lane::Readers).then(|| newest_first(Row::Lane(Lane::Readers))),
@@ -176,7 +211,7 @@ impl Line {
 
     /// Returns the keys of a lane and a span that were not seen at the revision `at` or later.
     pub(super) fn unseen(&self, lane: Lane, span: Span, at: Revision) -> Vec<(Key, Revision)> {
-        let unseen = self.row(Row::Lane(lane), span).filter(|listed| self.seen(&listed.key) < at);
+        let unseen = self.row(Row::Lane(lane), Among::All, span).filter(|listed| self.seen(&listed.key) < at);
         unseen.map(|listed| (listed.key.clone(), listed.created)).collect()
     }
 
@@ -197,11 +232,15 @@ impl Line {
         self.index.len()
     }
 
-    fn row(&self, row: Row, Span { since, until }: Span) -> impl DoubleEndedIterator<Item = &Listed> {
+    fn row(&self, row: Row, among: Among, Span { since, until }: Span) -> impl DoubleEndedIterator<Item = &Listed> {
         let after = |revision: Revision| (revision + 1, Key::default());
         let keys = match row {
             Row::Lane(lane) => &self.lanes[lane],
             Row::HandedOver => &self.handed_over,
+        };
+        let keys = match among {
+            Among::All => &keys.all,
+            Among::Leaseless => &keys.leaseless,
         };
         keys.range(after(since)..after(until.max(since))).map(|(_, key)| &self.index[key].listed)
     }
@@ -210,6 +249,38 @@ impl Line {
         match row {
             Row::Lane(lane) => &mut self.lanes[lane],
             Row::HandedOver => &mut self.handed_over,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const KEYS: [&str; 6] = ["q/a", "q/b", "q/c", "q/r-a", "q/r-b", "q/stray"];
+
+    proptest! {
+        #[test]
+        fn the_leaseless_keys_are_those_that_a_whole_walk_finds(steps in vec((0..8, 0..KEYS.len(), 0..2_i64), ..40)) {
+            let mut line = Line::default();
+            for (step, index, lease) in steps {
+                let key = Key::from(KEYS[index].as_bytes());
+                let created = index as Revision + 1;
+                match step {
+                    0 => drop(line.remove(&key, created)),
+                    1 if line.created(&key).is_some() => line.hand_off(&key),
+                    2 => line.forget(|other| *other <= key),
+                    _ => line.saw(Listed { key, created, lease, stated: None, seal: None }, created).unwrap(),
+                }
+                for rule in [Rule::MUTEX, Rule::READ, Rule::ELECTION] {
+                    let walk = |among| line.ahead(among, rule, Span { since: 1, until: 6 });
+                    let walked = walk(Among::All).filter(|listed| listed.lease == 0).map(|listed| &listed.key);
+                    prop_assert!(walked.eq(walk(Among::Leaseless).map(|listed| &listed.key)));
+                }
+            }
         }
     }
 }

@@ -19,7 +19,7 @@
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
-use crate::engine::line::{Absence, Span};
+use crate::engine::line::{Absence, Among, Span};
 use crate::engine::messages::{Cause, Listed, Listing, Op, PlaceId, Selection};
 use crate::name::{Key, Revision};
 
@@ -112,10 +112,19 @@ impl Queue {
 
     /// Returns the keys that a place waits for, the newest first. A part removes no key from the line. So until all
     /// keys are listed, a key counts only if it was seen after the place entered.
-    pub(super) fn older_keys(&self, first @ (created, id): (Revision, PlaceId)) -> impl Iterator<Item = &Listed> {
+    pub(super) fn older_keys(&self, first: (Revision, PlaceId)) -> impl Iterator<Item = &Listed> {
+        self.older_keys_among(Among::All, first)
+    }
+
+    pub(super) fn older_keys_among(
+        &self,
+        among: Among,
+        first @ (created, id): (Revision, PlaceId),
+    ) -> impl Iterator<Item = &Listed> {
         let rule = self.places[&id].rule;
         let is_listed = self.is_listed(first);
-        let older = self.line.ahead(rule, Span { since: self.released_for(created, rule), until: created - 1 });
+        let span = Span { since: self.released_for(created, rule), until: created - 1 };
+        let older = self.line.ahead(among, rule, span);
         older.filter(move |listed| is_listed || self.line.seen(&listed.key) >= created)
     }
 
@@ -133,7 +142,9 @@ impl Queue {
         };
         let others = self.older_keys(first).map(|listed| &listed.key).filter(|key| !self.owners.contains_key(*key));
         let most = self.room_beside_own_key(context);
-        let mut keys: Vec<Key> = others.filter(|key| has_gap(key)).take(most).cloned().collect();
+        // The watched keys are among the nearest. Without this limit, each new first waiter could walk the whole queue.
+        let nearest = others.take(self.waits.watches.len() + most);
+        let mut keys: Vec<Key> = nearest.filter(|key| has_gap(key)).take(most).cloned().collect();
         keys.push(self.places[&id].key.clone());
         self.read(context, id, Op::Probe(keys));
     }

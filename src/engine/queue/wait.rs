@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 use std::mem::take;
 
 use super::{Context, PendingRead, Place, Queue, Stage};
-use crate::engine::line::{Span, UNSEEN_REVISION};
+use crate::engine::line::{Among, Span, UNSEEN_REVISION};
 use crate::engine::messages::{Listed, Op, Output, PlaceEvent, PlaceId, Selection};
 use crate::engine::rule::{Lane, PerLane, Rule};
 use crate::name::{Key, Revision};
@@ -96,7 +96,7 @@ impl Queue {
         let since = self.line.complete_for(rule).since;
         let released = self.released_for(created, rule);
         let has_all = since <= released;
-        let mut ahead = self.line.ahead(rule, Span { since: since.max(released), until: created - 1 });
+        let mut ahead = self.line.ahead(Among::All, rule, Span { since: since.max(released), until: created - 1 });
         let mut weight = 0;
         let mut by = Vec::new();
         while rule.has_room(weight) {
@@ -208,7 +208,7 @@ impl Queue {
         if self.waits.unnotified.is_empty() || !self.waits_for_others(first) {
             return;
         }
-        let meets_stray = self.older_keys(first).any(|listed| listed.lease == 0);
+        let meets_stray = self.older_keys_among(Among::Leaseless, first).next().is_some();
         for id in take(&mut self.waits.unnotified).into_iter().filter(|id| self.places.contains_key(id)) {
             if meets_stray {
                 context.tell(id, PlaceEvent::MetStray);
