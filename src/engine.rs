@@ -14,6 +14,8 @@
 //! | `queue/learn.rs`, [`line`](mod@line) | What do replies and events prove? |
 //! | `queue/wait.rs` | Who holds next, and what has to be watched or read for that? |
 //! | `queue/long.rs` | How does a place wait in a long queue without listing it? |
+//! | `queue/shared_list.rs` | What is listed if a list of all keys gets no answer? |
+//! | `queue/failing_reads.rs` | Since when does a queue stand still? |
 //! | `queue/poll.rs` | What is read while no watch starts? |
 //! | `queue/check.rs` | How is an event found that a watch has lost? |
 //! | `queue/leave.rs` | How is a key deleted for good? |
@@ -44,6 +46,7 @@ use self::line::Absence;
 use self::messages::{CheckProgress, EngineConfig, HandOff, LockRequest, Notice, Output, PlaceId, Reply, Request};
 use self::queue::{Context, Queue};
 use self::retry_tokens::{RetryKind, RetryTokens};
+use crate::clock::Moment;
 use crate::name::{Key, KeyNumbers, Revision};
 
 /// The places under one lease. A session that loses its lease [ends](Self::end) its engine, and begins another.
@@ -54,7 +57,7 @@ use crate::name::{Key, KeyNumbers, Revision};
 ///    - callers: [`acquire`](Self::acquire), [`release`](Self::release), [`hurry`](Self::hurry),
 ///      [`missing`](Self::missing);
 ///    - requests: [`replied`](Self::replied), once for each [`Output::Send`], and perhaps
-///      [`return_permit`](Self::return_permit) before;
+///      [`return_permit`](Self::return_permit) and [`failed`](Self::failed) before;
 ///    - outages: [`keep_order`](Self::keep_order), [`give_up_order`](Self::give_up_order);
 ///    - watches and other sessions: [`hear`](Self::hear), [`interrupted`](Self::interrupted), [`check`](Self::check);
 ///    - time: [`tick`](Self::tick), at a fixed interval while the engine [needs it](Self::needs_tick).
@@ -129,6 +132,14 @@ impl Engine {
         if request.config.lease == self.context.config.lease {
             self.report(request.name.prefix().as_bytes(), |queue, context| queue.return_permit(context, request.id));
         }
+    }
+
+    /// Notes when a request has failed. If its queue waits for this read, returns since when its reads have failed.
+    pub(crate) fn failed(&mut self, request: &Request, at: Moment) -> Option<Moment> {
+        if request.config.lease != self.context.config.lease {
+            return None;
+        }
+        self.queues.get_mut(request.name.prefix().as_bytes())?.failed(request, at)
     }
 
     /// Notes that a request may take effect whatever its reply says: a proxy may have passed it on before it refused

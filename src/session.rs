@@ -32,6 +32,7 @@
 //! | `session_key.rs` | the session key: `session_key`, `rewrite_session_key`, `remember_lease`, `watch_session_key` |
 //! | `driver.rs` | the engine: `acquire`, `try_together`, `release`, `give_up`, `report`, `report_under` |
 //! | `driver/outbox.rs`, `driver/send.rs` | the engine's requests: `post`, `launch`, `run_on_worker` |
+//! | `driver/standstill.rs` | the warning of a queue whose reads fail: `warn_of_standstill` |
 //! | `driver/uses.rs` | what it holds and waits for: `has_hold`, `holds_above`, `uses_name` |
 //! | `watch/check.rs` | a check of a watch that has failed: `drop_check` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |

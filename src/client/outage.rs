@@ -7,25 +7,49 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::backoff::Delays;
+use crate::clock::Moment;
 
 /// Whether the last renewal has failed. Receivers are woken only by the end of an outage.
 #[derive(Clone, Default)]
-pub(crate) struct Outage(watch::Sender<bool>);
+pub(crate) struct Outage(watch::Sender<OutageState>);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum OutageState {
+    #[default]
+    Never,
+    Lasts,
+    Ended(Moment),
+}
 
 impl Outage {
     pub(crate) fn begin(&self) {
-        self.0.send_if_modified(|lasts| {
-            *lasts = true;
+        self.0.send_if_modified(|state| {
+            *state = OutageState::Lasts;
             false
         });
     }
 
     pub(crate) fn end(&self) {
-        self.0.send_if_modified(std::mem::take);
+        self.0.send_if_modified(|state| {
+            let ends = *state == OutageState::Lasts;
+            if ends {
+                *state = OutageState::Ended(Moment::now());
+            }
+            ends
+        });
     }
 
     pub(crate) fn lasts(&self) -> bool {
-        *self.0.borrow()
+        *self.0.borrow() == OutageState::Lasts
+    }
+
+    /// Returns the last moment at which there was an outage.
+    pub(crate) fn last_moment(&self) -> Option<Moment> {
+        match *self.0.borrow() {
+            OutageState::Never => None,
+            OutageState::Lasts => Some(Moment::now()),
+            OutageState::Ended(at) => Some(at),
+        }
     }
 
     /// Waits for `delay`, or until an outage ends. Returns whether one has ended. Cancel safe.

@@ -248,7 +248,7 @@ pub(crate) enum Op {
 }
 
 /// The newest keys that were created up to `until`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Selection {
     pub(crate) until: Revision,
     pub(crate) limit: usize,

@@ -7,12 +7,14 @@
 
 mod check;
 mod enter;
+mod failing_reads;
 mod learn;
 mod leave;
 mod long;
 mod order;
 mod poll;
 mod retry;
+mod shared_list;
 mod wait;
 mod young;
 
@@ -20,6 +22,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::mem::replace;
 use std::sync::Arc;
 
+use self::failing_reads::FailingReads;
+use self::shared_list::SharedList;
 use self::young::Young;
 use super::latency::AnswerTime;
 use super::line::Line;
@@ -192,6 +196,8 @@ struct Waits {
     /// The key whose owner was asked for its receipt.
     asked: Option<(Key, Revision)>,
     read: Option<PendingRead>,
+    failing_reads: FailingReads,
+    shared_list: SharedList,
     /// The keys that the present [`poll`] has not asked for yet.
     to_poll: Vec<Key>,
     /// The same for the present [`check`].
@@ -288,6 +294,9 @@ impl Queue {
 
     /// Draws the conclusions from all that is known.
     pub(super) fn settle(&mut self, context: &mut Context) {
+        if self.waits.places.is_empty() && self.holders == 0 {
+            self.forgive_failed_reads(context);
+        }
         self.send_deletions(context);
         self.serve_waiters(context);
         self.watch_own_keys(context);
@@ -319,9 +328,13 @@ impl Queue {
             return;
         };
         *attempts -= 1;
-        if *attempts == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
-            self.conclude(context, id, reply);
+        if *attempts > 0 && matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
+            return;
         }
+        if matches!(reply, Reply::Listed(_)) {
+            self.give_way_to_hedge(request);
+        }
+        self.conclude(context, id, reply);
     }
 
     pub(super) fn return_permit(&mut self, context: &mut Context, id: RequestId) {
@@ -361,6 +374,9 @@ impl Queue {
         self.postponed.remove(&id);
         if !matches!(reply, Reply::Failed(_)) {
             context.latency.note_answer(id, context.ticks - at_tick);
+            if request.op.is_awaited_read() {
+                self.forgive_failed_reads(context);
+            }
         }
         let is_deletion = matches!(request.op, Op::Leave { .. });
         if has_permit {

@@ -10,6 +10,7 @@
 pub(crate) mod claim;
 mod outbox;
 mod send;
+mod standstill;
 pub(super) mod state;
 mod uses;
 pub(crate) mod view;

@@ -12,6 +12,7 @@ mod late_leases;
 mod limits;
 mod loss;
 mod lost_events;
+mod narrow_links;
 mod order;
 mod outage;
 mod overload;

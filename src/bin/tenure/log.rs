@@ -1,6 +1,6 @@
 //! Prints the crate's warnings that etcd cannot be reached, may be no cluster, refuses the session or was rewound, that
-//! data slows a lock down, that a release or the lease directory fails, that a name repeats its namespace, or that
-//! slots are missed or given up. For everything else the command has words of its own.
+//! data slows a lock down, that a release, the reads of a queue or the lease directory fail, that a name repeats its
+//! namespace, or that slots are missed or given up. For everything else the command has words of its own.
 
 use std::fmt::Debug;
 
@@ -23,6 +23,7 @@ pub(crate) async fn beside<T>(output: Output, work: impl Future<Output = T>) -> 
         .with_target("tenure::session::lease::dir", Level::WARN)
         .with_target("tenure::session::refused", Level::WARN)
         .with_target("tenure::session::release", Level::WARN)
+        .with_target("tenure::session::standstill", Level::WARN)
         .with_target("tenure::namespace", Level::WARN)
         .with_target("tenure::once", Level::ERROR)
         .with_target("tenure::once::publish", Level::WARN);

@@ -55,6 +55,50 @@ fn a_session_with_many_of_the_waiters_lists_a_long_queue_once_for_all() {
     assert!(!lists_all(&[Rule::MUTEX; 4], 2, 3), "it has fewer than three waiters");
 }
 
+/// Returns whether the one request on its way lists all keys for all waiters.
+fn shares_list(world: &World) -> bool {
+    matches!(sent(world)[..], [Op::List(Selection::EVERYONE)])
+}
+
+#[test]
+fn after_a_shared_list_without_an_answer_the_first_waiter_lists_as_a_lone_one() {
+    for end in [&[Fail(0, Failure::Unknown)][..], &[Fail(0, Failure::Again)], &[Break(1), Mend(1)]] {
+        let limits = Limits { many: 2, ..Limits::USUAL };
+        let mut world = queued(Plan { limits, ..Plan::calm(&[Rule::MUTEX; 4], 2) });
+        play(&mut world, &[Break(1), Mend(1)]);
+        assert!(shares_list(&world));
+        play(&mut world, end);
+        match (end, sent(&world).last()) {
+            ([Fail(_, Failure::Unknown)], next) => assert_matches!(next, Some(Op::ListPart(_, 2))),
+            (_, next) => assert_matches!(next, Some(Op::List(Selection { limit: ..100, .. }))),
+        }
+    }
+}
+
+#[test]
+fn the_hedge_of_a_shared_list_is_short_and_counts_only_if_it_is_answered_first() {
+    for (answered, shares_again) in [(0, true), (1, false)] {
+        let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
+        play(&mut world, &[Break(1), Mend(1)]);
+        play(&mut world, &[Tick(1); 6]);
+        assert_matches!(sent(&world)[..], [Op::List(Selection::EVERYONE), Op::List(Selection { limit: 4, .. })]);
+        play(&mut world, &[Advance(answered), Advance(answered)]);
+        world.calm_down();
+        play(&mut world, &[Break(1), Mend(1)]);
+        assert_eq!(shares_list(&world), shares_again);
+    }
+}
+
+#[test]
+fn a_shared_list_that_is_answered_is_used_again() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
+    for _ in 0..3 {
+        play(&mut world, &[Break(1), Mend(1)]);
+        assert!(shares_list(&world));
+        world.calm_down();
+    }
+}
+
 /// etcd's `--max-txn-ops` may be lower than usual.
 #[test]
 fn a_probe_that_is_refused_is_split() {

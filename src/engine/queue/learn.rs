@@ -16,6 +16,7 @@ use crate::name::{Key, Revision};
 impl Queue {
     pub(super) fn read_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         self.waits.read = None;
+        self.waits.shared_list = self.waits.shared_list.after(&request.op, &reply);
         // etcd may have compacted the past. A proxy can say that in its own words.
         if matches!(reply, Reply::Failed(_)) && request.failures >= 2 {
             self.facts.arriving = None;

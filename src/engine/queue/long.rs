@@ -16,6 +16,7 @@
 //!    reads only the older keys. For the same reason it probes, however short the queue seems.
 //! 6. A session with [many](crate::engine::messages::Limits::many) of the waiters lists no parts. One list of all keys
 //!    serves them all. With parts, each new first waiter would begin anew, and might give up before the last one.
+//!    The exception is a queue that [asks for less](super::shared_list).
 
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
@@ -50,7 +51,8 @@ impl Queue {
 
     /// Returns the digits of the part that a place lists next, or `None` if it lists all keys.
     pub(super) fn next_part(&self, context: &Context, first @ (_, id): (Revision, PlaceId)) -> Option<usize> {
-        if !self.is_long(context) || self.is_listed(first) || self.has_many_waiters(context) {
+        let skips_parts = self.has_many_waiters(context) && !self.waits.shared_list.asks_for_less();
+        if !self.is_long(context) || self.is_listed(first) || skips_parts {
             return None;
         }
         match self.last_part(id) {

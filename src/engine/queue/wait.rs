@@ -64,6 +64,7 @@ impl Queue {
             self.facts.is_familiar = rule.hands_over();
         }
         self.waits.inconclusive_lists = 0;
+        self.forgive_failed_reads(context);
         context.tell(id, PlaceEvent::Granted(self.facts.cause));
     }
 
@@ -79,7 +80,7 @@ impl Queue {
             Outlook::Blocked { by, is_enough } => self.follow(context, first, &by, is_enough),
             Outlook::Unknown if self.next_part(context, first).is_some() => self.list(context, first),
             // One list serves all places that wait by now.
-            Outlook::Unknown if self.waits.places.len() > 1 && !self.is_listed(first) => {
+            Outlook::Unknown if self.waits.places.len() > 1 && !self.is_listed(first) && self.may_share_list() => {
                 self.read(context, id, Op::List(Selection::EVERYONE));
             }
             Outlook::Unknown => self.list(context, first),
@@ -239,11 +240,16 @@ impl Queue {
         }
     }
 
-    pub(super) fn list(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
+    /// Returns how many keys a list for the first place needs.
+    pub(super) fn list_limit(&self, rule: Rule) -> usize {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
-        let limit = self.places[&id].rule.holders_and(3 + self.places.len() - self.waits.places.len());
-        let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.inconclusive_lists));
+        let limit = rule.holders_and(3 + self.places.len() - self.waits.places.len());
+        limit.saturating_mul(4_usize.saturating_pow(self.waits.inconclusive_lists))
+    }
+
+    pub(super) fn list(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
+        let limit = self.list_limit(self.places[&id].rule);
         // Values tell kinds, weights and seals. A place that has waited for keys of a part has checked their kind.
         let has_waited_by_part = self.last_part(id).is_some() && self.waits.followed == Some(id);
         let knows_kind = self.facts.is_familiar || has_waited_by_part;

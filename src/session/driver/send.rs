@@ -122,6 +122,7 @@ impl Core {
         }
 
         let answer = error.answer();
+        self.warn_of_standstill(first, &answer);
         let error = self.failed(error);
         let (failure, error) = match meaning {
             Verdict::NoLease => return batch.fail(Failure::NoLease),

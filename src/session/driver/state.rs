@@ -69,6 +69,8 @@ pub(crate) struct RunningEngine {
     pub(crate) given_up: HashMap<Box<str>, VecDeque<GivenUp>>,
     /// No tick releases them before this time.
     pub(crate) given_up_until: Option<Instant>,
+    /// When the session has last warned of a queue that stands still.
+    pub(crate) warned: Option<Moment>,
 }
 
 /// A place, and who has given it up. Anybody else who took it over would pass the waiters that have asked meanwhile.
@@ -99,6 +101,7 @@ impl RunningEngine {
             questions: HashMap::new(),
             given_up: HashMap::new(),
             given_up_until: None,
+            warned: None,
         }
     }
 
