@@ -48,8 +48,9 @@ pub fn connect_options() -> ConnectOptions {
 
 /// Connects a client that finds its way to etcd anew whenever a connection ends, as the client of a session does.
 ///
-/// Use it for a [`Viewer`](crate::Viewer), and for requests of your own. `options` is called before every connection,
-/// for example to read certificates again: see
+/// Use it [instead of `Client::connect`](crate::guide::connecting#your-own-client): for a [`Viewer`](crate::Viewer),
+/// for [`Session::open`](crate::Session::open), and for requests and watches of your own. `options` is called before
+/// every connection, for example to read certificates again: see
 /// [`SessionBuilder::connect_with_fn`](crate::SessionBuilder::connect_with_fn).
 ///
 /// With a password, begin with [`connect_options`]. The client needs its token refresh, because a token can expire
