@@ -1,8 +1,10 @@
 //! The faults, chosen by seed. Each kind comes once before any is repeated. Several can last at the same time.
+//!
+//! Whenever no fault lasts, the run fails unless every link is well.
 
 mod rough;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -18,7 +20,7 @@ use crate::history::{Event, Nanos, What, now};
 use crate::leaders;
 use crate::proxy::Mode;
 use crate::secured;
-use crate::stage::{MEMBERS, PROXIED, Result, SLOTS, Stage};
+use crate::stage::{MEMBERS, PROXIED, Result, SLOTS, Stage, lock};
 use crate::store::{Standing, Store};
 use crate::work::millis;
 use crate::worker::Workload;
@@ -140,14 +142,18 @@ pub(crate) struct Injector {
     slots: [Mutex<()>; SLOTS],
     /// One member at a time half works.
     half_working: Mutex<()>,
+    /// How many faults last now.
+    lasting: std::sync::Mutex<usize>,
+    /// Says which links were broken at the first moment at which that was so without a fault.
+    left_broken: OnceLock<String>,
     /// Fires when the faults are to end.
     over: CancellationToken,
 }
 
 impl Injector {
     pub(crate) fn new(stage: Arc<Stage>, store: Store, faults: Vec<Fault>, over: CancellationToken) -> Self {
-        let (members, minority, slots, half_working) = Default::default();
-        Self { stage, store, faults, members, minority, slots, half_working, over }
+        let (members, minority, slots, half_working, lasting, left_broken) = Default::default();
+        Self { stage, store, faults, members, minority, slots, half_working, lasting, left_broken, over }
     }
 
     /// Causes faults until `over`, and returns when the last is.
@@ -161,7 +167,10 @@ impl Injector {
             }
             let fault = deck.pop().expect("it was just filled");
             let (injector, dice) = (self.clone(), rng.fork());
-            going.spawn(async move { injector.inject(fault, dice).await });
+            going.spawn(async move {
+                injector.inject(fault, dice).await?;
+                injector.left_broken.get().map_or(Ok(()), |broken| Err(broken.as_str().into()))
+            });
             // Alone, or on top of one another.
             while going.len() > 2 || (rng.bool() && !going.is_empty()) {
                 going.join_next().await.expect("it is not empty")??;
@@ -270,8 +279,21 @@ impl Injector {
 
     /// Says that a fault begins; that it is over says its end.
     fn begin(&self, fault: Fault, on: impl ToString) -> Lasting<'_> {
+        *lock(&self.lasting) += 1;
         self.stage.note(What::Fault { kind: format!("{fault:?}"), on: on.to_string() });
-        Lasting { stage: &self.stage, fault }
+        Lasting { injector: self, fault }
+    }
+
+    /// Says that a fault is over. If no other fault lasts, it checks the links.
+    fn end(&self, fault: Fault) {
+        self.stage.note(What::FaultOver { kind: format!("{fault:?}") });
+        // While this is locked, no fault can begin and break a link.
+        let mut lasting = lock(&self.lasting);
+        *lasting -= 1;
+        let broken = self.stage.broken_links();
+        if *lasting == 0 && !broken.is_empty() {
+            let _ = self.left_broken.set(format!("no fault lasts after {fault:?}, but {}", broken.join(", and ")));
+        }
     }
 
     /// Asks a member whether it leads, just before it is stopped or cut off.
@@ -501,13 +523,13 @@ enum Rank {
 }
 
 struct Lasting<'a> {
-    stage: &'a Stage,
+    injector: &'a Injector,
     fault: Fault,
 }
 
 impl Drop for Lasting<'_> {
     fn drop(&mut self) {
-        self.stage.note(What::FaultOver { kind: format!("{:?}", self.fault) });
+        self.injector.end(self.fault);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::gateway::Gateway;
 use crate::grpc_proxy::GrpcProxy;
 use crate::history::{DIRECTOR, Event, Process, What, now};
 use crate::mesh::Mesh;
-use crate::proxy::{self, Link};
+use crate::proxy::{self, Link, Mode};
 use crate::secured;
 use crate::tools::{self, TENURE};
 use crate::worker::{Config, VARIABLE, Workload};
@@ -251,6 +251,22 @@ impl Stage {
         ended.map(|(process, status)| format!("worker {process} ended by itself: {status}"))
     }
 
+    /// Describes each link that does not pass everything on.
+    pub(crate) fn broken_links(&self) -> Vec<String> {
+        let mut broken = Vec::new();
+        for (source, table) in [("member", &self.between), ("slot", &self.clients)] {
+            for (from, links) in table.iter().enumerate() {
+                for (to, mode) in links.iter().map(Link::mode).enumerate().filter(|(_, mode)| *mode != Mode::Pass) {
+                    broken.push(format!("the link from {source} {from} to member {to} is at {mode:?}"));
+                }
+            }
+        }
+        for (member, _) in self.ways.iter().enumerate().filter(|(_, way)| way.is_sick()) {
+            broken.push(format!("the proxy before member {member} fails some kinds of request"));
+        }
+        broken
+    }
+
     /// The logs of the members and of the workers.
     pub(crate) fn copy_logs(&self, into: &Path) -> Result {
         for dir in [self.etcd.dir(), self.dir.path()] {
@@ -311,6 +327,6 @@ fn reaper(dir: &Path, endpoints: &[String]) -> Result<tokio::process::Child> {
     Ok(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

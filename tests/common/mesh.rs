@@ -210,6 +210,10 @@ impl Mesh {
         self.sidecar.sickness.send_replace(sickness);
     }
 
+    pub(crate) fn is_sick(&self) -> bool {
+        !self.sidecar.sickness.borrow().kinds.is_empty()
+    }
+
     /// Makes a `change`, and swallows the events of all watches until so many `responses` with events are lost.
     /// Everything else passes, so the streams look healthy.
     pub(crate) async fn lose_events<T>(&self, responses: usize, change: impl Future<Output = T>) -> T {

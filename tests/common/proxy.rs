@@ -68,6 +68,10 @@ impl Link {
         self.0.send_replace(mode);
     }
 
+    pub(crate) fn mode(&self) -> Mode {
+        *self.0.borrow()
+    }
+
     /// Breaks the connections that there are.
     pub(crate) async fn reset(&self) {
         self.set(Mode::Cut);
