@@ -1,5 +1,9 @@
 //! The faults, chosen by seed. Each kind comes once before any is repeated. Several can last at the same time.
 //!
+//! A fault that has begun runs to its end, and mends what it broke. So do not put a time limit around a whole fault:
+//! limit the search for its moment, or a single request. A fault that cannot mend a process returns an error, which
+//! fails the run.
+//!
 //! Whenever no fault lasts, the run fails unless every link is well.
 
 mod rough;
@@ -18,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::check::{NAMESPACE, SHARED, long};
 use crate::history::{Event, Nanos, What, now};
 use crate::leaders;
-use crate::proxy::Mode;
+use crate::proxy::{Link, Mode};
 use crate::secured;
 use crate::stage::{MEMBERS, PROXIED, Result, SLOTS, Stage, lock};
 use crate::store::{Standing, Store};
@@ -124,6 +128,9 @@ const NAMES: [&str; 12] = [
 /// About a third of the long queue.
 const GRANTS_BETWEEN_FAULTS: usize = 120;
 
+/// How long the search for etcd's leader and its successor may take, and then how long the move may take.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The kinds that `names` lists, with commas between them. All of them if it lists none.
 pub(crate) fn chosen(names: &str) -> Vec<Fault> {
     let chosen = |fault: &Fault| names.split(',').any(|name| name == format!("{fault:?}"));
@@ -218,7 +225,7 @@ impl Injector {
             Fault::LoseQuorum => self.lose_quorum(rng, long).await,
             Fault::MoveLeader => {
                 // Refused while there is no leader or the other one is behind.
-                let _ = timeout(Duration::from_secs(5), self.move_leader(rng)).await;
+                let _ = self.move_leader(rng).await;
                 Ok(())
             }
             Fault::FullDatabase => self.fill_database(brief).await,
@@ -250,7 +257,7 @@ impl Injector {
             }
             Fault::RevokeLeaseOfNext => {
                 // Such a moment may not come.
-                let _ = timeout(brief + millis(1_500), self.revoke_lease_of_next(rng)).await;
+                let _ = self.revoke_lease_of_next(rng, brief + millis(1_500)).await;
                 Ok(())
             }
             Fault::DeletePartitionKey | Fault::DeleteMemberKey => {
@@ -313,14 +320,9 @@ impl Injector {
                 etcd.restart(member).await?;
             }
             Fault::SlowMember => {
-                let links = || {
-                    let (from, to) =
-                        (&self.stage.between[member], self.stage.between.iter().map(|links| &links[member]));
-                    from.iter().chain(to).chain(self.stage.clients.iter().map(|links| &links[member]))
-                };
-                links().for_each(|link| link.set(Mode::Slow(length / 40)));
+                let to = self.stage.between.iter().chain(&self.stage.clients).map(|links| &links[member]);
+                let _slow = BrokenLinks::set(self.stage.between[member].iter().chain(to), Mode::Slow(length / 40));
                 sleep(2 * length).await;
-                links().for_each(|link| link.set(Mode::Pass));
             }
             _ => {
                 let away = self.if_leader(fault, member).await;
@@ -360,13 +362,18 @@ impl Injector {
 
     async fn move_leader(&self, mut rng: Rng) -> Result {
         let etcd = &self.stage.etcd;
-        let leader = etcd.leader().await?;
-        let target = (leader + rng.usize(1..MEMBERS)) % MEMBERS;
         let members = secured::endpoints(etcd);
-        let status = secured::admin(&members[target..=target]).await?.status().await?;
-        let target_id = status.header().map_or(0, |header| header.member_id());
+        let search = async {
+            let leader = etcd.leader().await?;
+            let target = (leader + rng.usize(1..MEMBERS)) % MEMBERS;
+            let status = secured::admin(&members[target..=target]).await?.status().await?;
+            let target_id = status.header().map_or(0, |header| header.member_id());
+            Result::Ok((leader, target, target_id, secured::admin(&members[leader..=leader]).await?))
+        };
+        let (leader, target, target_id, mut client) = timeout(MOVE_TIMEOUT, search).await??;
         let _lasting = self.begin(Fault::MoveLeader, format!("{leader} to {target}"));
-        secured::admin(&members[leader..=leader]).await?.move_leader(target_id).await?;
+        // If the move fails, etcd never answers.
+        timeout(MOVE_TIMEOUT, client.move_leader(target_id)).await??;
         Ok(())
     }
 
@@ -396,14 +403,10 @@ impl Injector {
 
     async fn cut(&self, fault: Fault, is_cut: impl Fn(usize, usize) -> bool, on: String, length: Duration) -> Result {
         let _lasting = self.begin(fault, on);
-        let each = |mode| {
-            for (from, links) in self.stage.between.iter().enumerate() {
-                links.iter().enumerate().filter(|(to, _)| is_cut(from, *to)).for_each(|(_, link)| link.set(mode));
-            }
-        };
-        each(Mode::Cut);
+        let pairs = (0..MEMBERS).flat_map(|from| (0..MEMBERS).map(move |to| (from, to)));
+        let links = pairs.filter(|(from, to)| is_cut(*from, *to)).map(|(from, to)| &self.stage.between[from][to]);
+        let _cut = BrokenLinks::set(links, Mode::Cut);
         sleep(length).await;
-        each(Mode::Pass);
         Ok(())
     }
 
@@ -412,15 +415,10 @@ impl Injector {
         let (slot, member) = (self.slot_of(&mut rng, Rank::Holder, "leader").await, rng.usize(..MEMBERS));
         let _lasting = self.begin(fault, format!("slot {slot}, member {member}"));
         let mode = if fault == Fault::FreezeWorkerFromAll { Mode::Freeze } else { Mode::Cut };
-        let links = self.stage.clients[slot].iter().enumerate();
-        let links: Vec<_> = links.filter(|(to, _)| fault != Fault::CutWorkerFromMember || *to == member).collect();
-        for (_, link) in &links {
-            link.set(mode);
-        }
+        let links = &self.stage.clients[slot];
+        let links = if fault == Fault::CutWorkerFromMember { &links[member..=member] } else { links };
+        let _cut = BrokenLinks::set(links, mode);
         sleep(length).await;
-        for (_, link) in &links {
-            link.set(Mode::Pass);
-        }
         Ok(())
     }
 
@@ -457,22 +455,26 @@ impl Injector {
     }
 
     /// Revokes the lease of a session that holds and is also the next in the same queue, in an election above all. Over
-    /// a bad link, the news of the two keys arrives apart.
-    async fn revoke_lease_of_next(&self, mut rng: Rng) -> Result {
+    /// a bad link, the news of the two keys arrives apart. Only the search for that session has the `limit`.
+    async fn revoke_lease_of_next(&self, mut rng: Rng, limit: Duration) -> Result {
         let slot = rng.usize(..SLOTS);
+        let holder = timeout(limit, self.holder_that_is_next(&mut rng, slot)).await??;
+        let _lasting = self.begin(Fault::RevokeLeaseOfNext, &holder.key);
+        let _narrow = BrokenLinks::set(&self.stage.clients[slot], Mode::Trickle(millis(5)));
+        let revoked = self.store.revoke(holder.lease).await;
+        sleep(millis(500)).await;
+        revoked
+    }
+
+    /// Waits until a session holds and is also the next in the same queue. It mostly looks at the deputies of `slot`.
+    async fn holder_that_is_next(&self, rng: &mut Rng, slot: usize) -> Result<Standing> {
         let deputies = leaders::deputies(self.stage.processes()[slot]);
         loop {
             let name = if rng.u32(..4) > 0 { &*deputies } else { NAMES[rng.usize(..NAMES.len())] };
             if let [holder, next, ..] = self.store.queue(name).await?.as_slice()
                 && holder.lease == next.lease
             {
-                let _lasting = self.begin(Fault::RevokeLeaseOfNext, &holder.key);
-                let links = || self.stage.clients[slot].iter();
-                links().for_each(|link| link.set(Mode::Trickle(millis(5))));
-                let revoked = self.store.revoke(holder.lease).await;
-                sleep(millis(500)).await;
-                links().for_each(|link| link.set(Mode::Pass));
-                return revoked;
+                return Ok(holder.clone());
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -530,6 +532,28 @@ struct Lasting<'a> {
 impl Drop for Lasting<'_> {
     fn drop(&mut self) {
         self.injector.end(self.fault);
+    }
+}
+
+/// Dropping it mends the links. Create it after the [`Lasting`] of its fault, so that it is dropped first.
+#[must_use = "dropping it mends the links"]
+struct BrokenLinks<'a>(Vec<&'a Link>);
+
+impl<'a> BrokenLinks<'a> {
+    fn set(links: impl IntoIterator<Item = &'a Link>, mode: Mode) -> Self {
+        let links = Vec::from_iter(links);
+        for link in &links {
+            link.set(mode);
+        }
+        Self(links)
+    }
+}
+
+impl Drop for BrokenLinks<'_> {
+    fn drop(&mut self) {
+        for link in &self.0 {
+            link.set(Mode::Pass);
+        }
     }
 }
 

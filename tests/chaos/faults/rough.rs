@@ -7,7 +7,7 @@ use futures_util::future::{join_all, try_join_all};
 use tenure::etcd_client::Client;
 use tokio::time::{sleep, timeout};
 
-use super::{Fault, Injector};
+use super::{BrokenLinks, Fault, Injector};
 use crate::check::duty;
 use crate::check::steady::TTL;
 use crate::mesh::{ENVOY, Fate, Says, Sickness, Symptom};
@@ -36,10 +36,9 @@ impl Injector {
         let slot = rng.usize(..SLOTS);
         let delay = Duration::from_nanos(TTL).mul_f64(0.05 + 0.43 * rng.f64());
         let _lasting = self.begin(Fault::SlowAnswers, format!("slot {slot}, {} ms", delay.as_millis()));
-        let links = || self.stage.clients[slot].iter();
-        links().for_each(|link| link.set(Mode::LateAnswers(delay)));
+        let late = BrokenLinks::set(&self.stage.clients[slot], Mode::LateAnswers(delay));
         self.last().await;
-        links().for_each(|link| link.set(Mode::Pass));
+        drop(late);
         // The fault lasts until the last late answer has arrived: new answers wait behind it.
         sleep(delay).await;
         Ok(())
