@@ -131,7 +131,9 @@ pub(crate) fn deadline(guard: &Guard) -> Nanos {
 /// Writes the troubles of the sessions to standard error, on the clock of the history. A run that fails keeps them.
 fn log_troubles() {
     let clock: fn(&mut Writer<'_>) -> std::fmt::Result = |writer| write!(writer, "{}", now());
-    let troubles = ["tenure::client", "tenure::session", "tenure::transport"].map(|target| (target, Level::DEBUG));
+    // Each target includes those below it, such as `tenure::session::refused`.
+    let targets = ["tenure::check", "tenure::client", "tenure::session", "tenure::transport"];
+    let troubles = targets.map(|target| (target, Level::DEBUG));
     let lines = tracing_subscriber::fmt::layer().with_timer(clock).with_ansi(false).with_writer(std::io::stderr);
     tracing_subscriber::registry().with(Targets::new().with_targets(troubles)).with(lines).init();
 }
