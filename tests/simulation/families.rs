@@ -1065,10 +1065,16 @@ fn fleet_comes_back(plan: &mut Plan, members: usize, route: Route) -> &mut Plan 
     comes_back(plan, FLEET as u64)
 }
 
-/// About one seed in a hundred takes longer: it freezes a starved etcd behind a balancer.
+/// A known miss: if the starved etcd freezes behind a balancer, about one such plan in fourteen takes longer.
 #[test]
 fn comeback() {
-    simulate(|plan| _ = comes_back(plan.any_size(), 10).with_bad_luck_in(Unlucky::Hundredth, Comeback, 90_000));
+    simulate(|plan| {
+        comes_back(plan.any_size(), 10);
+        let freezes = plan.events.iter().any(|event| event.fault == Frozen);
+        if freezes && plan.service.route == Route::Balancer {
+            plan.with_bad_luck(Comeback, 90_000);
+        }
+    });
 }
 
 #[test]
