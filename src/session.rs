@@ -34,7 +34,7 @@
 //! | `driver/outbox.rs`, `driver/send.rs` | the engine's requests: `post`, `launch`, `run_on_worker` |
 //! | `driver/standstill.rs` | the warning of a queue whose reads fail: `warn_of_standstill` |
 //! | `driver/uses.rs` | what it holds and waits for: `has_hold`, `holds_above`, `uses_name` |
-//! | `watch/check.rs` | a check of a watch that has failed: `drop_check` |
+//! | `watch/check.rs` | what follows a check that has failed: `prepare_next_check` |
 //! | `rewind.rs` | the check of the history: `remember_change`, `doubt_history` |
 //! | `client/requests.rs`, through `Deref` | calls to etcd: `kv`, `call`, `read`, `retry`, `write_once`, `revoke` |
 

@@ -99,7 +99,7 @@ impl Core {
     async fn judge(self: &Arc<Self>, batch: &Batch, error: CallError) -> BatchReply {
         let first = &batch.requests()[0];
         if matches!(first.op, Op::Check(_)) {
-            self.drop_check(&error).await;
+            self.prepare_next_check(&error).await;
             let error = self.failed(error);
             let is_too_long = error.has_too_many_operations() || error.is_too_large();
             return batch.fail(if is_too_long { Failure::Never } else { Failure::Again });

@@ -58,8 +58,8 @@ fn send_round(core: &Core, first: WatcherPosition) -> WatcherPosition {
 }
 
 impl Core {
-    /// Drops a request of a check that has failed. If its token has expired, the next check gets a new one.
-    pub(in crate::session) async fn drop_check(&self, error: &CallError) {
+    /// Logs why a check has failed. If its token has expired, logs in for the next check.
+    pub(in crate::session) async fn prepare_next_check(&self, error: &CallError) {
         tracing::debug!(%error, "a check failed");
         if error.verdict() == Verdict::Reauthenticate {
             let _ = self.reauthenticate().await;
