@@ -10,6 +10,9 @@
 //! | etcd answers, however late | has all tokens for retries |
 //! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry if it has fewer than 2, or else for a hedge |
 //!
+//! A [check](CallPurpose::Check) only gives. If it is late or fails, the budget keeps its tokens: nobody hedges a check, so
+//! one member that hangs would look like an etcd that is slow.
+//!
 //! The crate's own connection has no tokens for hedges, unless a proxy spreads its requests: all would reach the same
 //! member.
 //!
@@ -48,6 +51,14 @@ const LATE_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// etcd is near if it has ever answered so soon. Load only adds to the time of an answer.
 const NEAR_THRESHOLD: Duration = Duration::from_millis(25);
+
+/// Why a call is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CallPurpose {
+    Work,
+    /// It asks whether a watch has missed something. No caller waits for it.
+    Check,
+}
 
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -104,7 +115,7 @@ impl Budget {
     }
 
     /// Accounts for the end of a call.
-    pub(super) fn count<T>(&self, sent: Instant, outcome: &Result<T, CallError>) {
+    pub(super) fn count<T>(&self, purpose: CallPurpose, sent: Instant, outcome: &Result<T, CallError>) {
         let took = sent.elapsed();
         if outcome.is_ok() && took <= NEAR_THRESHOLD {
             self.is_near.store(true, Relaxed);
@@ -119,7 +130,7 @@ impl Budget {
         let mut balance = lock(&self.balance);
         if shows_no_load {
             *balance = Balance::full();
-        } else if sent >= balance.filled {
+        } else if purpose == CallPurpose::Work && sent >= balance.filled {
             balance.stop_hedges(self.slow_period);
         }
         if outcome.is_ok() {
@@ -201,9 +212,13 @@ mod tests {
     }
 
     async fn call(budget: &Budget, takes: Duration, outcome: &Result<(), CallError>) {
+        call_for(CallPurpose::Work, budget, takes, outcome).await;
+    }
+
+    async fn call_for(purpose: CallPurpose, budget: &Budget, takes: Duration, outcome: &Result<(), CallError>) {
         let sent = Instant::now();
         sleep(takes).await;
-        budget.count(sent, outcome);
+        budget.count(purpose, sent, outcome);
     }
 
     #[tokio::test(start_paused = true)]
@@ -227,6 +242,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_check_takes_no_token() {
+        for (outcome, takes) in [
+            (Ok(()), LATE),
+            (Err(CallError::TimedOut), LATE),
+            (failure(Status::resource_exhausted("etcdserver: too many requests")), LATE_CALL_THRESHOLD),
+        ] {
+            let budget = Budget::new(PERIOD);
+            call_for(CallPurpose::Check, &budget, takes, &outcome).await;
+            assert_eq!((spend(&budget, RetryKind::Hedge), spend(&budget, RetryKind::Retry)), (10, 12), "{outcome:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_prompt_check_fills_the_budget() {
+        let budget = Budget::new(PERIOD);
+        budget.stop_hedges();
+        call_for(CallPurpose::Check, &budget, LATE_CALL_THRESHOLD, &Ok(())).await;
+        assert_eq!((spend(&budget, RetryKind::Hedge), spend(&budget, RetryKind::Retry)), (10, 12));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn etcd_is_near_once_it_has_answered_quickly() {
         let budget = Budget::new(Duration::from_secs(5));
         for (millis, outcome, distance) in [
@@ -237,7 +273,7 @@ mod tests {
         ] {
             let sent = Instant::now();
             sleep(Duration::from_millis(millis)).await;
-            budget.count(sent, &outcome);
+            budget.count(CallPurpose::Work, sent, &outcome);
             assert_eq!(budget.distance(), distance, "{outcome:?} after {millis} ms");
         }
     }
@@ -290,7 +326,7 @@ mod tests {
         spend(&budget, RetryKind::Hedge);
         let mut hedge = Box::pin(budget.acquire(RetryKind::Hedge));
         assert_eq!((&mut hedge).now_or_never(), None);
-        budget.count(Instant::now(), &Ok(()));
+        budget.count(CallPurpose::Work, Instant::now(), &Ok(()));
         assert_eq!(hedge.now_or_never(), Some(()));
     }
 

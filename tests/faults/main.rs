@@ -5,6 +5,7 @@ mod common;
 
 mod blocked_worker;
 mod cancel_safety;
+mod check_load;
 mod close;
 mod crowd;
 mod jeopardy;

@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::relay::{NewWatch, Refusal, Relay, Relayed, StreamFailure, WatchOrder};
 use super::token::WatchToken;
+use crate::client::budget::CallPurpose;
 use crate::client::kv::Epoch;
 use crate::client::requests::Requests;
 use crate::error::CallError;
@@ -52,11 +53,13 @@ pub(crate) struct SharedStreams {
 #[derive(Clone, Copy)]
 pub(crate) enum ReadPurpose {
     Start,
+    /// The check of a busy watch, or the read after silence.
     Check,
 }
 
 /// The right to send a read.
 pub(crate) struct ReadTurn<'a> {
+    purpose: CallPurpose,
     _permit: Option<SemaphorePermit<'a>>,
 }
 
@@ -156,12 +159,12 @@ impl SharedStreams {
     /// Waits for a turn to [read](Self::read), for one TTL at most: observers whose runtime stands still keep theirs.
     /// Cancel safe.
     pub(crate) async fn turn(&self, purpose: ReadPurpose) -> ReadTurn<'_> {
-        let turns = match purpose {
-            ReadPurpose::Start => &self.start_reads,
-            ReadPurpose::Check => &self.check_reads,
+        let (purpose, turns) = match purpose {
+            ReadPurpose::Start => (CallPurpose::Work, &self.start_reads),
+            ReadPurpose::Check => (CallPurpose::Check, &self.check_reads),
         };
         let permit = patiently(self.ttl, self.requests.recovery.over(), turns.acquire()).await;
-        ReadTurn { _permit: permit.and_then(Result::ok) }
+        ReadTurn { purpose, _permit: permit.and_then(Result::ok) }
     }
 
     /// Reads the keys with a prefix.
@@ -172,7 +175,7 @@ impl SharedStreams {
         options: GetOptions,
     ) -> Result<GetResponse, CallError> {
         let mut kv = self.requests.kv.clone();
-        let mut read = Box::pin(self.requests.call(kv.get(prefix, Some(options.with_prefix()))));
+        let mut read = Box::pin(self.requests.call_as(turn.purpose, kv.get(prefix, Some(options.with_prefix()))));
         if let Some(answer) = patiently(LONGEST_TURN, self.requests.recovery.over(), &mut read).await {
             return answer;
         }

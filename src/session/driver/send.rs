@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::state::RunningEngine;
 use super::view::PlaceView;
 use crate::backoff;
+use crate::client::budget::CallPurpose;
 use crate::client::data_below;
 use crate::engine::batch::{Batch, BatchReply};
 use crate::engine::messages::{Failure, Op, Request};
@@ -40,7 +41,7 @@ impl Core {
         self.driver.outbox.calls.fetch_add(1, Relaxed);
         let core = self.clone();
         self.spawn(async move {
-            let outcome = core.call_in_own_task(core.send(&batch)).await;
+            let outcome = core.call_in_own_task(purpose_of(&batch), core.send(&batch)).await;
             hear(&core, batch, outcome);
         });
     }
@@ -98,7 +99,7 @@ impl Core {
     /// Returns what an error means, when it is time for the next request.
     async fn judge(self: &Arc<Self>, batch: &Batch, error: CallError) -> BatchReply {
         let first = &batch.requests()[0];
-        if matches!(first.op, Op::Check(_)) {
+        if purpose_of(batch) == CallPurpose::Check {
             self.prepare_next_check(&error).await;
             let error = self.failed(error);
             let is_too_long = error.has_too_many_operations() || error.is_too_large();
@@ -174,6 +175,14 @@ impl Core {
                 note_failing_release(&place, answer);
             }
         }
+    }
+}
+
+/// A check is always sent alone.
+fn purpose_of(batch: &Batch) -> CallPurpose {
+    match batch.requests()[0].op {
+        Op::Check(_) => CallPurpose::Check,
+        _ => CallPurpose::Work,
     }
 }
 

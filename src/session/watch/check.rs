@@ -4,7 +4,8 @@
 //! 2. It sends [`REQUESTS_PER_ROUND`] at most. The next round goes on where it has stopped, so all get their turn.
 //! 3. It is left out while the [`poll`](super::poll) reads instead. As for that, etcd must have acknowledged a renewal
 //!    in the last half of a TTL, and the lease must be safe.
-//! 4. A request that fails is dropped. No caller hears of it.
+//! 4. A request that fails is dropped. No caller hears of it, and it takes nothing from the
+//!    [budget](crate::client::budget).
 
 use std::sync::Arc;
 use std::time::Duration;
