@@ -4,13 +4,14 @@ use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use etcd_client::proto::PbRangeRequest;
-use etcd_client::{Channel, Client};
+use bytes::{BufMut as _, BytesMut};
+use etcd_client::proto::{PbAuthenticateResponse, PbRangeRequest};
+use etcd_client::{Channel, Client, ConnectOptions};
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use prost::Message as _;
-use tenure::testing::FakeEtcd;
+use tenure::testing::{Etcd, FakeEtcd};
 use tenure::{Observation, Observations, Role, Session, SessionBuilder, Viewer};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt as _;
@@ -20,7 +21,7 @@ use tracing::Level;
 
 use crate::common::log::Log;
 use crate::common::mesh::Mesh;
-use crate::common::{TestResult, World, opened, soon};
+use crate::common::{self, TestResult, World, opened, soon};
 
 /// The TTL on a real etcd.
 const SHORT_TTL: Duration = Duration::from_secs(3);
@@ -131,6 +132,10 @@ struct Tap {
     check_refusal: Option<Status>,
     loses_events: bool,
     loses_renewals: bool,
+    /// All reads are refused, until a login succeeds.
+    is_token_expired: bool,
+    logins: Vec<Instant>,
+    refuses_logins: bool,
 }
 
 impl Tapped {
@@ -159,6 +164,13 @@ impl Tapped {
         try_join_all((0..count).map(|_| started(viewer.observe("e")))).await
     }
 
+    /// Gives the client a password. It does not log in again by itself.
+    async fn with_user(mut self) -> TestResult<Self> {
+        self.tapped.update_user(Some(("user".into(), "password".into()))).await?;
+        self.tap().logins.clear();
+        Ok(self)
+    }
+
     async fn stay_busy(&self, time: Duration) {
         while_busy(&self.direct, SECOND, sleep(time)).await;
     }
@@ -184,11 +196,35 @@ async fn serve(etcd: Arc<FakeEtcd>, tap: Arc<Mutex<Tap>>, request: http::Request
             etcd.serve(request.map(|body| lossy(body, |tap| tap.loses_renewals))).await
         }
         Some("Range") => serve_read(&etcd, &tap, request).await,
+        Some("Authenticate") => serve_login(&mut tap.lock().unwrap()),
         _ => etcd.serve(request).await,
     }
 }
 
+fn expired_token() -> Status {
+    Status::unauthenticated("etcdserver: invalid auth token")
+}
+
+fn serve_login(tap: &mut Tap) -> http::Response<Body> {
+    tap.logins.push(Instant::now());
+    if tap.refuses_logins {
+        return Status::invalid_argument("etcdserver: authentication failed, invalid user ID or password").into_http();
+    }
+    tap.is_token_expired = false;
+    let reply = PbAuthenticateResponse { header: None, token: "token".into() };
+    // gRPC puts a flag and the length before each message.
+    let mut body = BytesMut::zeroed(1);
+    body.put_u32(reply.encoded_len() as u32);
+    reply.encode(&mut body).unwrap();
+    let mut trailers = http::HeaderMap::new();
+    Status::ok("").add_header(&mut trailers).unwrap();
+    http::Response::new(Body::new(Full::new(body.freeze()).with_trailers(ready(Some(Ok(trailers))))))
+}
+
 async fn serve_read(etcd: &FakeEtcd, tap: &Mutex<Tap>, request: http::Request<Body>) -> http::Response<Body> {
+    if tap.lock().unwrap().is_token_expired {
+        return expired_token().into_http();
+    }
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     // gRPC puts five bytes before each message.
@@ -248,7 +284,7 @@ async fn a_check_that_agrees_or_fails_has_no_effect() -> TestResult {
         None,
         Some(Status::out_of_range("etcdserver: mvcc: required revision has been compacted")),
         Some(Status::permission_denied("etcdserver: permission denied")),
-        Some(Status::unauthenticated("etcdserver: invalid auth token")),
+        Some(expired_token()),
         Some(Status::unavailable("etcdserver: no leader")),
     ] {
         let world = Tapped::start().await?;
@@ -262,13 +298,104 @@ async fn a_check_that_agrees_or_fails_has_no_effect() -> TestResult {
         assert_eq!(world.tap().checks.len(), 3, "{refusal:?}");
         assert_eq!(world.tap().reads_of_the_present, 1, "{refusal:?}");
         assert!(observer.next().now_or_never().is_none(), "{refusal:?}");
-        assert_eq!(log.written(), "");
+        let failures = if refusal.is_some() { 3 } else { 0 };
+        assert_eq!(log.written().matches("a check failed").count(), failures, "{}", log.written());
+        assert_eq!(log.written().lines().count(), failures, "{}", log.written());
 
         world.tap().check_refusal = None;
         world.lose_resignation().await?;
         let next = timeout(2 * TTL, next_leader(&mut observer));
         assert_eq!(while_busy(&world.direct, SECOND, next).await??, "b");
     }
+    Ok(())
+}
+
+/// An open watch outlives its token, and a viewer makes no other call that would log in.
+#[tokio::test(start_paused = true)]
+async fn a_check_with_an_expired_token_logs_in_and_the_next_one_finds_the_leader() -> TestResult {
+    let world = Tapped::start().await?.with_user().await?;
+    let mut observer = world.observers(1).await?.remove(0);
+    world.tap().is_token_expired = true;
+    world.lose_resignation().await?;
+    let next = timeout(TTL * 5 / 2, next_leader(&mut observer));
+    assert_eq!(while_busy(&world.direct, 2 * SECOND, next).await??, "b");
+    assert_eq!(world.tap().logins.len(), 1);
+    Ok(())
+}
+
+/// The same on a real etcd, where a change of the users voids all JWT tokens.
+#[tokio::test]
+#[ignore = "long"]
+async fn a_viewer_with_a_void_jwt_finds_the_leader() -> TestResult {
+    if common::skips_secured("its proxy has no TLS") {
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let key = dir.path().join("key");
+    std::fs::write(&key, "secret")?;
+    let tokens = format!("jwt,priv-key={},sign-method=HS256", key.display());
+    let world = World::on(Etcd::start_with(&["--bcrypt-cost", "4", "--auth-token", &tokens]).await?).await?;
+    common::enable_auth(&world).await?;
+    let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
+    let as_root = || Some(ConnectOptions::new().with_user("root", "root"));
+    let mut root = Client::connect(world.etcd.endpoints(), as_root()).await?;
+    enter(&root, "a").await?;
+    enter(&root, "b").await?;
+    let mut own = Client::connect([&mesh.endpoint], as_root()).await?;
+    let mut observer = started(Viewer::new(own.clone()).observe("e")).await?;
+
+    root.user_add("another", "another", None).await?;
+    root.refresh_token().await?;
+    assert!(own.get("e/a", None).await.is_err(), "its token is still valid");
+    mesh.lose_events(1, resign(&root, "a")).await?;
+    assert_eq!(while_busy(&root, 2 * SECOND, next_leader(&mut observer)).await?, "b");
+    Ok(())
+}
+
+/// To check a password costs etcd much time. Here no token helps, and the checks come one after the other.
+#[tokio::test(start_paused = true)]
+async fn the_checks_of_many_observers_log_in_once_in_a_ttl() -> TestResult {
+    let world = Tapped::start().await?.with_user().await?;
+    let _observers = world.observers(40).await?;
+    world.tap().check_refusal = Some(expired_token());
+    world.tap().check_delay = SECOND / 10;
+    world.stay_busy(TTL * 4).await;
+    let logins = world.tap().logins.clone();
+    assert_eq!(logins.len(), 3);
+    assert!(logins.is_sorted_by(|earlier, later| *later - *earlier >= TTL), "{logins:?}");
+    Ok(())
+}
+
+/// The watch still works, and the user may have a new password soon.
+#[tokio::test(start_paused = true)]
+async fn a_refused_login_of_a_check_ends_nothing() -> TestResult {
+    let world = Tapped::start().await?.with_user().await?;
+    let mut observer = world.observers(1).await?.remove(0);
+    world.tap().is_token_expired = true;
+    world.tap().refuses_logins = true;
+    world.stay_busy(TTL * 7 / 2).await;
+    assert_eq!(world.tap().logins.len(), 3);
+    resign(&world.direct, "a").await?;
+    assert_eq!(timeout(SECOND, next_leader(&mut observer)).await??, "b");
+    Ok(())
+}
+
+/// The streams warn only of the first refusal in a row. That of a check must not count as the first.
+#[tokio::test(start_paused = true)]
+async fn a_refused_login_of_a_check_does_not_hide_that_of_a_stream() -> TestResult {
+    let world = Tapped::start().await?.with_user().await?;
+    let _observer = world.observers(1).await?;
+    let (log, _listening) = Log::of_thread();
+    world.tap().is_token_expired = true;
+    world.tap().refuses_logins = true;
+    world.stay_busy(TTL / 2).await;
+    sleep(TTL * 3 / 4).await;
+    assert_eq!(world.tap().logins.len(), 1);
+    assert_eq!(log.written(), "");
+
+    // The read after silence fails, and the next stream logs in.
+    sleep(TTL / 2).await;
+    assert_eq!(log.written().matches("observers cannot log in").count(), 1, "{}", log.written());
     Ok(())
 }
 

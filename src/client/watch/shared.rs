@@ -6,6 +6,7 @@
 //!    last one. The other watches stay where they are.
 //! 3. If there are too many streams, the one with the fewest watches is closed. Its observers resume on the newest one.
 //! 4. The task of a stream logs in, not each observer. For a while after a refusal, all get that refusal again.
+//!    The login after a failed check is no part of this.
 //! 5. Each read of an observer is a stream, too. So they take turns.
 
 use std::mem::replace;

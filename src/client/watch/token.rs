@@ -4,7 +4,7 @@
 //! missing permission. So a refusal is final only on a stream that was opened right after a login.
 //!
 //! After a change of the password, an open watch goes on until it breaks. An observer needs a new token only for a new
-//! watch, or for the read with which it checks a watch that was silent for one TTL.
+//! watch, or for the reads with which it checks its watch.
 
 use std::time::Duration;
 

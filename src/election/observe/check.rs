@@ -6,6 +6,8 @@
 //! 3. A check runs in a task of its own, so it delays no event. It takes turns with the reads of other observers.
 //! 4. A check that fails is dropped, also if etcd has compacted the revision. The next event schedules another one.
 //! 5. No check is sent in an outage, in jeopardy or during a recovery. It is dropped in the same way.
+//! 6. A check that meets an expired token logs in for the next one, because an open watch never does. The checks of all
+//!    observers of a session or a viewer do so once in a TTL at most. A refusal ends nothing.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::step::{ElectionRead, ObserverState};
 use crate::client::watch::shared::{ReadPurpose, SharedStreams};
+use crate::error::Verdict;
 use crate::latest::Latest;
 use crate::name::Name;
 use crate::session::Health;
@@ -85,7 +88,23 @@ impl CheckReader {
             return false;
         }
         let reply = self.streams.read(turn, self.name.prefix(), GetOptions::new().with_revision(revision)).await;
-        reply.is_ok_and(|reply| !state.agrees_with(&ElectionRead::of(&self.name, &reply)))
+        match reply {
+            Ok(reply) => !state.agrees_with(&ElectionRead::of(&self.name, &reply)),
+            Err(error) => {
+                tracing::debug!(target: "tenure::check", name = self.name.as_str(), %error, "a check failed");
+                if error.verdict() == Verdict::Reauthenticate {
+                    self.log_in().await;
+                }
+                false
+            }
+        }
+    }
+
+    async fn log_in(&self) {
+        let login = self.streams.requests.reauthenticate_for_check(self.streams.ttl).await;
+        if let Err(error) = login {
+            tracing::debug!(target: "tenure::check", name = self.name.as_str(), %error, "a check could not log in");
+        }
     }
 
     fn is_in_trouble(&self) -> bool {
