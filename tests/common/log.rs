@@ -3,9 +3,11 @@
 use std::io::Write;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
+use tracing::{Dispatch, Level};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt as _;
 
 /// Everything that is logged while it is the writer of a subscriber.
 #[derive(Clone)]
@@ -24,6 +26,14 @@ impl Log {
         let log = Self::default();
         let subscriber = tracing_subscriber::fmt().with_writer(log.clone()).finish();
         (log, tracing::subscriber::set_default(subscriber))
+    }
+
+    /// Does the same for the lines of the checks alone, down to DEBUG.
+    pub(crate) fn of_checks() -> (Self, DefaultGuard) {
+        let log = Self::default();
+        let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(log.clone());
+        let checks = Targets::new().with_target("tenure::check", Level::DEBUG);
+        (log, tracing::subscriber::set_default(tracing_subscriber::registry().with(lines).with(checks)))
     }
 
     pub(crate) fn written(&self) -> String {

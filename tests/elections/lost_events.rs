@@ -310,6 +310,17 @@ async fn a_check_that_agrees_or_fails_has_no_effect() -> TestResult {
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_check_that_finds_a_change_is_logged() -> TestResult {
+    let world = Tapped::start().await?;
+    let mut observer = world.observers(1).await?.remove(0);
+    let (log, _listening) = Log::of_checks();
+    world.lose_resignation().await?;
+    assert_eq!(while_busy(&world.direct, SECOND, next_leader(&mut observer)).await?, "b");
+    assert!(log.written().contains("a check found that the candidates have changed name=\"e\""), "{}", log.written());
+    Ok(())
+}
+
 /// An open watch outlives its token, and a viewer makes no other call that would log in.
 #[tokio::test(start_paused = true)]
 async fn a_check_with_an_expired_token_logs_in_and_the_next_one_finds_the_leader() -> TestResult {

@@ -248,6 +248,27 @@ async fn a_check_that_finds_no_change_yields_nothing_and_logs_nothing() -> TestR
     Ok(())
 }
 
+/// Nothing else tells why a grant has come late.
+#[tokio::test(start_paused = true)]
+async fn only_a_check_that_finds_a_change_is_logged() -> TestResult {
+    let (etcd, ours, theirs) = start().await?;
+    let (held, member) = (theirs.mutex("name").lock().await?, theirs.group("group").join("").await?);
+    let mut ticket = ours.mutex("name").enqueue().await?;
+    let mut members = ours.group("group").observe().await?;
+    members.next().await;
+    let (log, _listening) = Log::of_checks();
+    sleep(TTL * 8).await;
+    assert_eq!(log.written(), "");
+
+    let gone = format!("a check found that a key is gone name=\"name\" key={:?}", held.key());
+    let _guard = finds(&etcd, 2, ticket.granted(), unlock(held)).await??;
+    finds(&etcd, 8, members.next(), async { Ok(member.leave().await?) }).await?;
+    let log = log.written();
+    assert!(log.contains(&gone) && log.contains("a check found that a list has changed key=\"group/"), "{log}");
+    assert_eq!(log.lines().count(), 2, "{log}");
+    Ok(())
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_session_with_many_names_checks_32_in_a_ttl_and_each_in_its_turn() -> TestResult {
     let (etcd, ours, _) = start().await?;

@@ -68,6 +68,8 @@ impl BusyCheck {
                 let differs = running.await.unwrap_or(false);
                 self.running = None;
                 if differs {
+                    let name = self.reader.name.as_str();
+                    tracing::debug!(target: "tenure::check", name, "a check found that the candidates have changed");
                     return;
                 }
             }

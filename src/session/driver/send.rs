@@ -16,7 +16,7 @@ use crate::backoff;
 use crate::client::budget::CallPurpose;
 use crate::client::data_below;
 use crate::engine::batch::{Batch, BatchReply};
-use crate::engine::messages::{Failure, Op, Request};
+use crate::engine::messages::{Failure, Op, Reply, Request};
 use crate::engine::wire::{Call, Response};
 use crate::error::{CallError, Error, Loss, Verdict};
 use crate::session::core::Core;
@@ -82,6 +82,7 @@ impl Core {
     fn deliver(self: &Arc<Self>, batch: &Batch, reply: BatchReply) {
         match reply {
             BatchReply::Each(replies) => {
+                log_findings_of_check(&batch.requests()[0], &replies[0]);
                 self.report(|running| {
                     for (request, reply) in batch.requests().iter().zip(replies) {
                         running.engine.replied(request, reply);
@@ -183,6 +184,16 @@ fn purpose_of(batch: &Batch) -> CallPurpose {
     match batch.requests()[0].op {
         Op::Check(_) => CallPurpose::Check,
         _ => CallPurpose::Work,
+    }
+}
+
+/// A check asks for keys that the session believes to exist. The event of one that is gone may still be on its way.
+fn log_findings_of_check(request: &Request, reply: &Reply) {
+    let (Op::Check(asked), Reply::Listed(found)) = (&request.op, reply) else { return };
+    let name = request.name.as_str();
+    for key in asked.iter().filter(|key| found.keys.iter().all(|listed| listed.key != **key)) {
+        let key = String::from_utf8_lossy(key);
+        tracing::debug!(target: "tenure::check", name, key = &*key, "a check found that a key is gone");
     }
 }
 

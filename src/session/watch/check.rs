@@ -61,7 +61,7 @@ fn send_round(core: &Core, first: WatcherPosition) -> WatcherPosition {
 impl Core {
     /// Logs why a check has failed. If its token has expired, logs in for the next check.
     pub(in crate::session) async fn prepare_next_check(&self, error: &CallError) {
-        tracing::debug!(%error, "a check failed");
+        tracing::debug!(target: "tenure::check", %error, "a check failed");
         if error.verdict() == Verdict::Reauthenticate {
             let _ = self.reauthenticate().await;
         }
