@@ -69,6 +69,7 @@ pub(crate) struct Budget {
     /// When the latest call was sent that etcd has answered.
     answered: watch::Sender<Option<Instant>>,
     is_near: AtomicBool,
+    was_last_call_late: AtomicBool,
     pub(crate) caller: Caller,
 }
 
@@ -110,6 +111,7 @@ impl Budget {
             refilled: Notify::new(),
             answered: watch::Sender::new(None),
             is_near: AtomicBool::new(false),
+            was_last_call_late: AtomicBool::new(false),
             caller: Caller::default(),
         }
     }
@@ -121,6 +123,7 @@ impl Budget {
             self.is_near.store(true, Relaxed);
         }
         let is_prompt = took <= LATE_CALL_THRESHOLD;
+        self.was_last_call_late.store(!is_prompt, Relaxed);
         let shows_no_load = match outcome {
             Ok(_) => is_prompt,
             // etcd has not worked on a request that has never left or was lost, or that it has refused for lack of a
@@ -145,6 +148,11 @@ impl Budget {
 
     pub(crate) fn distance(&self) -> Distance {
         if self.is_near.load(Relaxed) { Distance::Near } else { Distance::Far }
+    }
+
+    /// Returns whether the call that ended last was late, whatever its purpose and its outcome.
+    pub(crate) fn was_last_call_late(&self) -> bool {
+        self.was_last_call_late.load(Relaxed)
     }
 
     /// Completes when etcd has answered a call that was sent later than `sent`.
@@ -260,6 +268,15 @@ mod tests {
         budget.stop_hedges();
         call_for(CallPurpose::Check, &budget, LATE_CALL_THRESHOLD, &Ok(())).await;
         assert_eq!((spend(&budget, RetryKind::Hedge), spend(&budget, RetryKind::Retry)), (10, 12));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_check_counts_as_a_late_call() {
+        let budget = Budget::new(PERIOD);
+        for (takes, is_late) in [(LATE, true), (LATE_CALL_THRESHOLD, false)] {
+            call_for(CallPurpose::Check, &budget, takes, &Ok(())).await;
+            assert_eq!(budget.was_last_call_late(), is_late);
+        }
     }
 
     #[tokio::test(start_paused = true)]

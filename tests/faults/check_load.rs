@@ -1,4 +1,4 @@
-//! A slow check does not hinder the session's other calls.
+//! A slow check does not hinder the session's other calls, and a slow etcd gets fewer checks.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -6,14 +6,15 @@ use std::time::Duration;
 use etcd_client::{Channel, Client};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http_body_util::{BodyExt as _, Full};
-use tenure::Session;
 use tenure::testing::FakeEtcd;
+use tenure::{Guard, Session};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
 
 use crate::common::TestResult;
+use crate::common::log::Log;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(10);
@@ -50,6 +51,21 @@ impl Tapped {
 
     fn tap(&self) -> MutexGuard<'_, Tap> {
         self.tap.lock().unwrap()
+    }
+
+    /// Takes a lock, and waits until the session has nothing more to ask.
+    async fn hold(&self) -> TestResult<Guard> {
+        let guard = self.session.mutex(NAME).lock().await?;
+        sleep(SECOND).await;
+        Ok(guard)
+    }
+
+    /// Returns in which of the next TTLs the lock is checked.
+    async fn checked_rounds(&self, ttls: u32) -> Vec<u32> {
+        self.tap().arrivals.clear();
+        let begun = Instant::now();
+        sleep(TTL * ttls).await;
+        self.tap().arrivals.iter().map(|arrival| (*arrival - begun).div_duration_f64(TTL) as u32).collect()
     }
 }
 
@@ -122,5 +138,57 @@ async fn a_call_gets_round_a_member_that_has_delayed_a_check() -> TestResult {
         }
     }
     assert!(failures.is_empty(), "{failures:?}");
+    Ok(())
+}
+
+/// Sessions that opened together check together, which would add to the backlog of an overloaded etcd.
+#[tokio::test(start_paused = true)]
+async fn the_round_after_a_late_call_is_left_out() -> TestResult {
+    let world = Tapped::start().await?;
+    let guard = world.hold().await?;
+    world.etcd.latency(SECOND * 3 / 10);
+    guard.verify().await?;
+    world.etcd.latency(Duration::ZERO);
+    // The test of the silent stream follows the first round, and is prompt.
+    assert_eq!(world.checked_rounds(3).await, [1, 2]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_etcd_is_checked_in_every_fourth_round() -> TestResult {
+    let world = Tapped::start().await?;
+    world.etcd.latency(SECOND * 3 / 10);
+    let _guard = world.hold().await?;
+    sleep(2 * SECOND).await;
+    assert_eq!(world.checked_rounds(12).await, [3, 7, 11]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prompt_etcd_is_checked_in_every_round() -> TestResult {
+    let world = Tapped::start().await?;
+    world.etcd.latency(SECOND / 5);
+    let _guard = world.hold().await?;
+    sleep(2 * SECOND).await;
+    assert_eq!(world.checked_rounds(5).await, [0, 1, 2, 3, 4]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_round_that_is_left_out_is_logged_with_its_reason() -> TestResult {
+    let world = Tapped::start().await?;
+    let (log, _listening) = Log::of_checks();
+    world.etcd.latency(SECOND * 3 / 10);
+    sleep(TTL * 4).await;
+    assert_eq!(log.written(), "", "the session has nothing to check");
+
+    let _guard = world.hold().await?;
+    sleep(TTL * 4).await;
+    let late = "a round of checks is left out reason=\"the last call was late\"";
+    assert_eq!(log.written().matches(late).count(), 3, "{}", log.written());
+
+    world.etcd.freeze();
+    sleep(TTL).await;
+    assert!(log.written().contains("reason=\"etcd has acknowledged no recent renewal\""), "{}", log.written());
     Ok(())
 }
