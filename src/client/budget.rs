@@ -10,8 +10,8 @@
 //! | etcd answers, however late | has all tokens for retries |
 //! | 0.5 s pass; while etcd counts as slow, the time limit of a call | has one more token: for a retry if it has fewer than 2, or else for a hedge |
 //!
-//! A [check](CallPurpose::Check) only gives. If it is late or fails, the budget keeps its tokens: nobody hedges a check, so
-//! one member that hangs would look like an etcd that is slow.
+//! A [check](CallPurpose::Check) never takes a token away by being late or by failing. Nobody hedges a check, so one
+//! member that hangs would look like an etcd that is slow.
 //!
 //! The crate's own connection has no tokens for hedges, unless a proxy spreads its requests: all would reach the same
 //! member.
