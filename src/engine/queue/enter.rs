@@ -175,8 +175,8 @@ impl Queue {
             self.turn_away(context, id, listing.as_ref().map_or(&[], |listing| &listing.keys));
         } else {
             self.advance(id, Stage::Waits(created));
-            let is_checking = self.check_kind(id, listing.as_ref().map_or(&[], |listing| &listing.keys));
-            if !is_checking {
+            let asks_for_kind = self.check_kind(id, listing.as_ref().map_or(&[], |listing| &listing.keys));
+            if !asks_for_kind {
                 self.resume(context, id);
             }
         }
@@ -197,8 +197,8 @@ impl Queue {
 
     /// Decides on a try, from the keys that it would have to wait for.
     fn peeked(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
-        let is_checking = self.check_kind(id, &listing.keys);
-        if is_checking {
+        let asks_for_kind = self.check_kind(id, &listing.keys);
+        if asks_for_kind {
             return;
         }
         if self.is_taken(id, &listing.keys) {
