@@ -295,10 +295,13 @@ async fn a_check_that_agrees_or_fails_has_no_effect() -> TestResult {
         let _listening = tracing::subscriber::set_default(subscriber);
 
         world.stay_busy(TTL * 7 / 2).await;
-        assert_eq!(world.tap().checks.len(), 3, "{refusal:?}");
+        // A check that has logged in is followed by another one.
+        let logs_in = refusal.as_ref().is_some_and(|refusal| refusal.code() == expired_token().code());
+        let checks = if logs_in { 6 } else { 3 };
+        assert_eq!(world.tap().checks.len(), checks, "{refusal:?}");
         assert_eq!(world.tap().reads_of_the_present, 1, "{refusal:?}");
         assert!(observer.next().now_or_never().is_none(), "{refusal:?}");
-        let failures = if refusal.is_some() { 3 } else { 0 };
+        let failures = if refusal.is_some() { checks } else { 0 };
         assert_eq!(log.written().matches("a check failed").count(), failures, "{}", log.written());
         assert_eq!(log.written().lines().count(), failures, "{}", log.written());
 
@@ -321,14 +324,15 @@ async fn a_check_that_finds_a_change_is_logged() -> TestResult {
     Ok(())
 }
 
-/// An open watch outlives its token, and a viewer makes no other call that would log in.
+/// An open watch outlives its token, and a viewer makes no other call that would log in. The new token may last
+/// less than a TTL, so the next check does not wait.
 #[tokio::test(start_paused = true)]
 async fn a_check_with_an_expired_token_logs_in_and_the_next_one_finds_the_leader() -> TestResult {
     let world = Tapped::start().await?.with_user().await?;
     let mut observer = world.observers(1).await?.remove(0);
     world.tap().is_token_expired = true;
     world.lose_resignation().await?;
-    let next = timeout(TTL * 5 / 2, next_leader(&mut observer));
+    let next = timeout(TTL * 3 / 2, next_leader(&mut observer));
     assert_eq!(while_busy(&world.direct, 2 * SECOND, next).await??, "b");
     assert_eq!(world.tap().logins.len(), 1);
     Ok(())
@@ -373,6 +377,7 @@ async fn the_checks_of_many_observers_log_in_once_in_a_ttl() -> TestResult {
     world.stay_busy(TTL * 4).await;
     let logins = world.tap().logins.clone();
     assert_eq!(logins.len(), 3);
+    assert!(world.tap().checks.len() <= 3 * (40 + 1), "only a check that has logged in is repeated");
     assert!(logins.is_sorted_by(|earlier, later| *later - *earlier >= TTL), "{logins:?}");
     Ok(())
 }

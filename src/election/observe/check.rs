@@ -6,8 +6,9 @@
 //! 3. A check runs in a task of its own, so it delays no event. It takes turns with the reads of other observers.
 //! 4. A check that fails is dropped, also if etcd has compacted the revision. The next event schedules another one.
 //! 5. No check is sent in an outage, in jeopardy or during a recovery. It is dropped in the same way.
-//! 6. A check that meets an expired token logs in for the next one, because an open watch never does. The checks of all
-//!    observers of a session or a viewer do so once in a TTL at most. A refusal ends nothing.
+//! 6. A check that meets an expired token logs in, because an open watch never does. The next check follows at once: the
+//!    new token may last less than a TTL. The checks of all observers of a session or a viewer log in once in a TTL at
+//!    most. A refusal ends nothing.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::step::{ElectionRead, ObserverState};
 use crate::client::watch::shared::{ReadPurpose, SharedStreams};
-use crate::error::Verdict;
+use crate::error::{CallError, Verdict};
 use crate::latest::Latest;
 use crate::name::Name;
 use crate::session::Health;
@@ -84,29 +85,37 @@ impl BusyCheck {
 impl CheckReader {
     /// Returns whether etcd has shown other candidates at the revision of `state`.
     async fn differs(self, state: ObserverState) -> bool {
+        let mut outcome = self.compare(&state).await;
+        if outcome.as_ref().is_err_and(|error| error.verdict() == Verdict::Reauthenticate) {
+            let has_token = self.log_in().await;
+            if has_token {
+                outcome = self.compare(&state).await;
+            }
+        }
+        outcome.unwrap_or(false)
+    }
+
+    /// Sends one check. Returns whether it has found a difference.
+    async fn compare(&self, state: &ObserverState) -> Result<bool, CallError> {
         let revision = state.revision().expect("an observer reads before it follows a watch");
         let turn = self.streams.turn(ReadPurpose::Check).await;
         if self.is_in_trouble() {
-            return false;
+            return Ok(false);
         }
         let reply = self.streams.read(turn, self.name.prefix(), GetOptions::new().with_revision(revision)).await;
-        match reply {
-            Ok(reply) => !state.agrees_with(&ElectionRead::of(&self.name, &reply)),
-            Err(error) => {
-                tracing::debug!(target: "tenure::check", name = self.name.as_str(), %error, "a check failed");
-                if error.verdict() == Verdict::Reauthenticate {
-                    self.log_in().await;
-                }
-                false
-            }
+        if let Err(error) = &reply {
+            tracing::debug!(target: "tenure::check", name = self.name.as_str(), %error, "a check failed");
         }
+        Ok(!state.agrees_with(&ElectionRead::of(&self.name, &reply?)))
     }
 
-    async fn log_in(&self) {
-        let login = self.streams.requests.reauthenticate_for_check(self.streams.ttl).await;
-        if let Err(error) = login {
+    /// Returns whether there is a new token.
+    async fn log_in(&self) -> bool {
+        let login = self.streams.requests.log_in_for_check(self.streams.ttl).await;
+        if let Err(error) = &login {
             tracing::debug!(target: "tenure::check", name = self.name.as_str(), %error, "a check could not log in");
         }
+        login.unwrap_or(false)
     }
 
     fn is_in_trouble(&self) -> bool {
