@@ -53,6 +53,7 @@ enum Row {
     HandedOver,
 }
 
+#[derive(Clone)]
 struct Known {
     listed: Listed,
     row: Row,
@@ -99,10 +100,10 @@ impl Line {
             Some(known) if known.listed.created != created => return Err(known.listed.created),
             Some(known) => {
                 known.seen = known.seen.max(at);
-                let before = replace(&mut known.listed, listed.clone());
+                let before = replace(&mut known.listed, listed);
                 // A list without values may have left the lease out.
-                if before.lease != listed.lease {
-                    let row = known.row;
+                if before.lease != known.listed.lease {
+                    let Known { listed, row, .. } = Known::clone(known);
                     self.row_mut(row).remove(&before);
                     self.row_mut(row).insert(&listed);
                 }

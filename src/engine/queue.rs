@@ -294,9 +294,6 @@ impl Queue {
 
     /// Draws the conclusions from all that is known.
     pub(super) fn settle(&mut self, context: &mut Context) {
-        if self.waits.places.is_empty() && self.holders == 0 {
-            self.forgive_failed_reads(context);
-        }
         self.send_deletions(context);
         self.serve_waiters(context);
         self.watch_own_keys(context);
@@ -328,13 +325,9 @@ impl Queue {
             return;
         };
         *attempts -= 1;
-        if *attempts > 0 && matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
-            return;
+        if *attempts == 0 || !matches!(reply, Reply::Failed(Failure::Again | Failure::Unknown)) {
+            self.conclude(context, id, reply);
         }
-        if matches!(reply, Reply::Listed(_)) {
-            self.give_way_to_hedge(request);
-        }
-        self.conclude(context, id, reply);
     }
 
     pub(super) fn return_permit(&mut self, context: &mut Context, id: RequestId) {
@@ -374,9 +367,6 @@ impl Queue {
         self.postponed.remove(&id);
         if !matches!(reply, Reply::Failed(_)) {
             context.latency.note_answer(id, context.ticks - at_tick);
-            if request.op.is_awaited_read() {
-                self.forgive_failed_reads(context);
-            }
         }
         let is_deletion = matches!(request.op, Op::Leave { .. });
         if has_permit {

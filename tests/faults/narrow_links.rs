@@ -17,15 +17,12 @@ use tower::util::BoxCloneSyncService;
 
 use crate::common::log::Log;
 use crate::common::proxy::Mode;
-use crate::common::{LONG, TestResult, World, on_etcd, opened, seeded};
+use crate::common::{LIMIT, LONG, TestResult, World, on_etcd, opened, secured, seeded};
 
 const TTL: Duration = Duration::from_secs(10);
 
 /// Longer than a call may take.
 const TOO_LATE: Duration = Duration::from_secs(6);
-
-/// The queue has moved by then.
-const BOUND: Duration = Duration::from_secs(30);
 
 const WARNING: &str = "a queue stands still";
 
@@ -100,10 +97,10 @@ async fn line_up(ours: &Session, theirs: &Session, waiters: usize) -> TestResult
     Ok((held, tickets))
 }
 
-async fn all_hold(held: Guard, tickets: Vec<Ticket>) -> TestResult {
+async fn all_hold(held: Guard, tickets: Vec<Ticket>, limit: Duration) -> TestResult {
     held.unlock().await?;
     let turns = tickets.into_iter().map(async |mut ticket| ticket.granted().await?.unlock().await);
-    timeout(BOUND, try_join_all(turns)).await.map_err(|_| "the queue stands still")??;
+    timeout(limit, try_join_all(turns)).await.map_err(|_| "the queue stands still")??;
     Ok(())
 }
 
@@ -115,7 +112,7 @@ async fn waiters_before_many_keys_hold_on_a_narrow_link() -> TestResult {
         let (held, tickets) = line_up(&ours, &etcd.session(LONG).await?, waiters).await?;
         fill(etcd.client().await?, "name", behind).await?;
         link.delay(move |size| Some(Duration::from_secs_f64(size as f64 / bytes_per_second)));
-        all_hold(held, tickets).await?;
+        all_hold(held, tickets, TTL * 3).await?;
     }
     Ok(())
 }
@@ -125,15 +122,21 @@ async fn waiters_before_many_keys_hold_on_a_narrow_link() -> TestResult {
 async fn waiters_before_many_keys_hold_on_a_real_connection_that_trickles() -> TestResult {
     for is_own_client in [true, false] {
         on_etcd(async |world: &World| {
-            let detour = world.detour()?;
-            let client = detour.client().await?;
-            let builder = || if is_own_client { Session::builder(client.clone()) } else { detour.builder() };
+            let detours = [world.detour()?, world.detour()?, world.detour()?];
+            let endpoints = detours.each_ref().map(|detour| &detour.endpoint);
+            let set = |mode| {
+                for detour in &detours {
+                    detour.link.set(mode);
+                }
+            };
+            let client = Client::connect(endpoints, Some(secured::options())).await?;
+            let builder = || if is_own_client { Session::builder(client.clone()) } else { detours[0].builder() };
             let ours = opened(|| builder().ttl(LONG)).await?;
             let (held, tickets) = line_up(&ours, &world.session().await?, 7).await?;
             let others = fill(world.client(), "name", 336).await?;
-            detour.link.set(Mode::Trickle(Duration::from_millis(6)));
-            all_hold(held, tickets).await?;
-            detour.link.set(Mode::Pass);
+            set(Mode::Trickle(Duration::from_millis(6)));
+            all_hold(held, tickets, LIMIT).await?;
+            set(Mode::Pass);
             world.client().lease_revoke(others).await?;
             Ok(())
         })
@@ -183,14 +186,12 @@ async fn timed_calls_behind_a_sudden_crowd_hear_that_the_lock_is_not_free() -> T
     let (ours, link) = ListLink::session(&etcd, TTL).await?;
     let _held = etcd.session(LONG).await?.mutex("name").lock().await?;
     etcd.latency(Duration::from_millis(1));
+    link.block_above(100_000);
     let callers = Callers::start(&ours, "name", Duration::from_millis(40), Duration::from_secs(4), Duration::ZERO);
     callers.during(Duration::from_secs(5)).await;
     fill(etcd.client().await?, "name", 4_000).await?;
-    // No hedge tells the length at first. The built-in connection has none.
-    link.block_above(0);
-    callers.during(TTL * 3 / 4).await;
-    link.block_above(100_000);
-    callers.during(TTL * 3 / 4).await;
+    // Until the first list and its hedges have timed out, nobody can know.
+    sleep(TTL * 3 / 2).await;
     let outcomes = callers.during(TTL * 2).await;
     assert!(outcomes.len() > 300);
     for outcome in outcomes {
@@ -208,6 +209,8 @@ async fn an_overloaded_name_is_granted_again_after_one_lost_list() -> TestResult
     etcd.latency(Duration::from_millis(10));
     let callers = Callers::start(&ours, "name", Duration::from_millis(1), Duration::from_millis(500), PERIOD / 100);
     let holds = async || callers.during(PERIOD).await.into_iter().flatten().count();
+    // The queue reaches its length.
+    sleep(PERIOD / 2).await;
     let before = holds().await;
 
     let mut has_lost = false;
@@ -218,7 +221,7 @@ async fn an_overloaded_name_is_granted_again_after_one_lost_list() -> TestResult
     });
     sleep(PERIOD / 2).await;
     let meanwhile = holds().await;
-    sleep(PERIOD * 2).await;
+    sleep(PERIOD).await;
     let after = holds().await;
     assert!(meanwhile < before / 2 && after > before / 2, "{before}, {meanwhile} and {after} holds");
     Ok(())
@@ -289,5 +292,24 @@ async fn an_answer_an_outage_and_an_empty_queue_each_put_the_warning_off() -> Te
         callers.during(TTL * 5 / 6).await;
         assert_eq!(warnings(&log), usize::from(between == "nothing"), "with {between} in between");
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_is_forgotten_when_only_a_holder_is_left() -> TestResult {
+    let (log, _listening) = Log::of_thread();
+    let etcd = FakeEtcd::new();
+    let (ours, link) = ListLink::session(&etcd, TTL).await?;
+    let semaphore = ours.semaphore("name", 2);
+    let _held = semaphore.acquire().await?;
+    fill(etcd.client().await?, "name", 100).await?;
+    for _ in 0..2 {
+        sleep(TTL * 2).await;
+        link.block_above(0);
+        assert_matches!(semaphore.try_acquire_for(TTL * 4 / 5).await, Err(error) if error.is_transient());
+        sleep(TTL).await;
+        link.block_above(usize::MAX);
+    }
+    assert_eq!(warnings(&log), 0);
     Ok(())
 }

@@ -75,18 +75,17 @@ fn after_a_shared_list_without_an_answer_the_first_waiter_lists_as_a_lone_one() 
     }
 }
 
+/// One member may hang. A shorter hedge would prove less, and each next waiter would have to list again.
 #[test]
-fn the_hedge_of_a_shared_list_is_short_and_counts_only_if_it_is_answered_first() {
-    for (answered, shares_again) in [(0, true), (1, false)] {
-        let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
-        play(&mut world, &[Break(1), Mend(1)]);
-        play(&mut world, &[Tick(1); 6]);
-        assert_matches!(sent(&world)[..], [Op::List(Selection::EVERYONE), Op::List(Selection { limit: 4, .. })]);
-        play(&mut world, &[Advance(answered), Advance(answered)]);
-        world.calm_down();
-        play(&mut world, &[Break(1), Mend(1)]);
-        assert_eq!(shares_list(&world), shares_again);
-    }
+fn a_shared_list_whose_hedge_is_answered_has_not_failed() {
+    let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
+    play(&mut world, &[Break(1), Mend(1)]);
+    play(&mut world, &[Tick(1); 6]);
+    assert_matches!(sent(&world)[..], [Op::List(Selection::EVERYONE), Op::List(Selection::EVERYONE)]);
+    play(&mut world, &[Fail(0, Failure::Unknown)]);
+    world.calm_down();
+    play(&mut world, &[Break(1), Mend(1)]);
+    assert!(shares_list(&world));
 }
 
 #[test]

@@ -269,6 +269,7 @@ impl Queue {
     }
 
     fn kind_checked(&mut self, context: &mut Context, id: PlaceId, listing: &Listing) {
+        self.waits.failing_reads.forgive(context.last_id);
         let Place { rule, stage, .. } = *self.places[&id];
         let oldest = listing.keys.iter().filter(|listed| listed.stated.is_some()).min_by_key(|listed| listed.created);
         match oldest.and_then(|oldest| rule.mismatch(oldest.stated)) {

@@ -2,9 +2,8 @@
 //!
 //! 1. The queue counts, and not a place, because timed waiters come and go.
 //! 2. Only reads count that a place waits for. A [check](super::check) is small, and can be answered while these fail.
-//! 3. The count begins anew with an answered read, with a grant, and when no place waits or holds.
+//! 3. The count begins anew with an answered read, with a grant, and when no place needs a read.
 
-use super::{Context, Queue};
 use crate::clock::Moment;
 use crate::engine::messages::{Op, Request, RequestId};
 
@@ -15,23 +14,18 @@ pub(super) struct FailingReads {
     since: Option<Moment>,
 }
 
-impl Op {
-    /// Returns whether it is a read without which a queue stands still.
-    pub(super) fn is_awaited_read(&self) -> bool {
-        matches!(self, Self::List(_) | Self::ListPart(..) | Self::Probe(_) | Self::ListOwn(_) | Self::CheckKind)
-    }
-}
-
-impl Queue {
-    pub(in crate::engine) fn failed(&mut self, request: &Request, at: Moment) -> Option<Moment> {
-        let FailingReads { forgiven, since } = &mut self.waits.failing_reads;
-        if !request.op.is_awaited_read() || request.id <= *forgiven {
+impl FailingReads {
+    /// Notes when a request has failed. If it counts, returns since when the reads have failed.
+    pub(super) fn note(&mut self, request: &Request, at: Moment) -> Option<Moment> {
+        let is_read =
+            matches!(request.op, Op::List(_) | Op::ListPart(..) | Op::Probe(_) | Op::ListOwn(_) | Op::CheckKind);
+        if !is_read || request.id <= self.forgiven {
             return None;
         }
-        Some(*since.get_or_insert(at))
+        Some(*self.since.get_or_insert(at))
     }
 
-    pub(super) fn forgive_failed_reads(&mut self, context: &Context) {
-        self.waits.failing_reads = FailingReads { forgiven: context.last_id, since: None };
+    pub(super) fn forgive(&mut self, last_sent: RequestId) {
+        *self = Self { forgiven: last_sent, since: None };
     }
 }

@@ -5,6 +5,7 @@
 //! 3. etcd can change its history only while the watch stream is interrupted. So nothing from before counts after it.
 
 use super::{Context, Facts, Part, Place, Queue, Stage};
+use crate::clock::Moment;
 use crate::engine::line::{Absence, Span, UNSEEN_REVISION};
 use crate::engine::messages::{
     Cause, End, Failure, Listed, Listing, Op, Output, PlaceEvent, Reply, Request, Selection,
@@ -17,6 +18,9 @@ impl Queue {
     pub(super) fn read_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
         self.waits.read = None;
         self.waits.shared_list = self.waits.shared_list.after(&request.op, &reply);
+        if matches!(reply, Reply::Listed(_)) {
+            self.waits.failing_reads.forgive(context.last_id);
+        }
         // etcd may have compacted the past. A proxy can say that in its own words.
         if matches!(reply, Reply::Failed(_)) && request.failures >= 2 {
             self.facts.arriving = None;
@@ -65,6 +69,10 @@ impl Queue {
             // It is sent again if it is still needed.
             _ => {}
         }
+    }
+
+    pub(in crate::engine) fn failed(&mut self, request: &Request, at: Moment) -> Option<Moment> {
+        self.waits.failing_reads.note(request, at)
     }
 
     /// Takes over a list that has all keys of a span that the rule of its request waits for.

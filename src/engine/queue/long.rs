@@ -18,6 +18,7 @@
 //!    serves them all. With parts, each new first waiter would begin anew, and might give up before the last one.
 //!    The exception is a queue that [asks for less](super::shared_list).
 
+use super::shared_list::SharedList;
 use super::wait::{Cover, Outlook};
 use super::{Context, Part, Queue};
 use crate::engine::line::{Absence, Among, Span};
@@ -37,6 +38,13 @@ impl Queue {
         let many = context.config.limits.many;
         let waiters = self.waits.places.len();
         waiters >= many && waiters * many >= self.facts.length
+    }
+
+    pub(super) fn may_share_list(&self) -> bool {
+        match self.waits.shared_list {
+            SharedList::Answered => true,
+            SharedList::Failed { left, .. } => left == 0 && !self.facts.length_is_doubted,
+        }
     }
 
     /// Returns whether a list of all keys has reached up to a place.

@@ -94,7 +94,6 @@ impl Queue {
         *attempts += 1;
         let mut hedge = Request::clone(request);
         hedge.is_hedge = true;
-        hedge.op = self.op_of_hedge(&hedge);
         hedge.session_key_revision = context.session_key_revision;
         self.may_come_late(&hedge);
         context.outputs.push(Output::Send(Arc::new(hedge)));

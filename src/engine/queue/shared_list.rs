@@ -9,14 +9,8 @@
 //! 3. Parts do not tell the length of the queue. If that is in doubt, a short list tells it before the next shared one.
 //!    The session may have too few of the waiters by now.
 //! 4. Each further failure doubles the number of reads. An answered shared list resets it.
-//! 5. The hedge of a shared list asks only for the keys just before the first waiter. Copies would fill a narrow link,
-//!    and the renewals would wait behind them. If the hedge is answered first, the shared list has failed.
 
-use std::sync::Arc;
-
-use super::Queue;
-use crate::engine::messages::{Failure, Op, Reply, Request, Selection};
-use crate::name::Revision;
+use crate::engine::messages::{Op, Reply, Selection};
 
 /// For so many answered reads a queue asks for less: after the first failure, and at most.
 const FIRST_PAUSE: u32 = 64;
@@ -31,12 +25,6 @@ pub(super) enum SharedList {
     Failed { pause: u32, left: u32 },
 }
 
-impl Op {
-    fn is_shared_list(&self) -> bool {
-        matches!(self, Self::List(Selection::EVERYONE))
-    }
-}
-
 impl SharedList {
     pub(super) fn asks_for_less(self) -> bool {
         matches!(self, Self::Failed { left: 1.., .. })
@@ -44,11 +32,12 @@ impl SharedList {
 
     /// Returns the state after a read for the waiters has ended.
     pub(super) fn after(self, op: &Op, reply: &Reply) -> Self {
+        let is_shared = matches!(op, Op::List(Selection::EVERYONE));
         let failed = |pause| Self::Failed { pause, left: pause };
         match (self, reply) {
-            (_, Reply::Listed(_)) if op.is_shared_list() => Self::Answered,
+            (_, Reply::Listed(_)) if is_shared => Self::Answered,
             (Self::Failed { pause, left }, Reply::Listed(_)) => Self::Failed { pause, left: left.saturating_sub(1) },
-            (Self::Answered, _) if op.is_shared_list() => failed(FIRST_PAUSE),
+            (Self::Answered, _) if is_shared => failed(FIRST_PAUSE),
             // The list that tells the length counts, too.
             (Self::Failed { pause, left: 0 }, _) if matches!(op, Op::List(_)) => failed(LONGEST_PAUSE.min(2 * pause)),
             _ => self,
@@ -56,37 +45,10 @@ impl SharedList {
     }
 }
 
-impl Queue {
-    pub(super) fn may_share_list(&self) -> bool {
-        match self.waits.shared_list {
-            SharedList::Answered => true,
-            SharedList::Failed { left, .. } => left == 0 && !self.facts.length_is_doubted,
-        }
-    }
-
-    /// Returns what the hedge of a request asks for.
-    pub(super) fn op_of_hedge(&self, request: &Request) -> Op {
-        if !request.op.is_shared_list() {
-            return request.op.clone();
-        }
-        let until = self.first().map_or(Revision::MAX, |(created, _)| created);
-        Op::List(Selection { until, limit: self.list_limit(request.rule), ..Selection::EVERYONE })
-    }
-
-    /// Gives a shared list up if its hedge is `answered` first. The hedge takes its place, because it proves less.
-    pub(super) fn give_way_to_hedge(&mut self, answered: &Request) {
-        let sent = self.requests.get_mut(&answered.id).expect("the request is on its way");
-        if sent.request.op.is_shared_list() && answered.is_hedge {
-            self.waits.shared_list = self.waits.shared_list.after(&sent.request.op, &Reply::Failed(Failure::Unknown));
-            sent.request = Arc::new(answered.clone());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::engine::messages::Listing;
+    use crate::engine::messages::{Failure, Listing};
 
     const SHARED: Op = Op::List(Selection::EVERYONE);
     const SHORT: Op = Op::List(Selection { limit: 4, ..Selection::EVERYONE });

@@ -53,6 +53,10 @@ impl Queue {
         self.waits.inconclusive_lists = 0;
         self.watch_only(context, &[]);
         self.ask(context, None);
+        // A holder needs a read only while no watch covers its key.
+        if Lane::BOTH.iter().all(|lane| self.waits.unwatched[*lane].is_none()) {
+            self.waits.failing_reads.forgive(context.last_id);
+        }
     }
 
     fn grant(&mut self, context: &mut Context, (created, id): (Revision, PlaceId)) {
@@ -64,7 +68,7 @@ impl Queue {
             self.facts.is_familiar = rule.hands_over();
         }
         self.waits.inconclusive_lists = 0;
-        self.forgive_failed_reads(context);
+        self.waits.failing_reads.forgive(context.last_id);
         context.tell(id, PlaceEvent::Granted(self.facts.cause));
     }
 
@@ -240,16 +244,11 @@ impl Queue {
         }
     }
 
-    /// Returns how many keys a list for the first place needs.
-    pub(super) fn list_limit(&self, rule: Rule) -> usize {
+    pub(super) fn list(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
         // Enough to fill the lock, the own key, a spare, one to be cut off, and the keys that were handed over. Keys of
         // other names may take their room, so the next list is longer if this one leaves the question open.
-        let limit = rule.holders_and(3 + self.places.len() - self.waits.places.len());
-        limit.saturating_mul(4_usize.saturating_pow(self.waits.inconclusive_lists))
-    }
-
-    pub(super) fn list(&mut self, context: &mut Context, first @ (_, id): (Revision, PlaceId)) {
-        let limit = self.list_limit(self.places[&id].rule);
+        let limit = self.places[&id].rule.holders_and(3 + self.places.len() - self.waits.places.len());
+        let limit = limit.saturating_mul(4_usize.saturating_pow(self.waits.inconclusive_lists));
         // Values tell kinds, weights and seals. A place that has waited for keys of a part has checked their kind.
         let has_waited_by_part = self.last_part(id).is_some() && self.waits.followed == Some(id);
         let knows_kind = self.facts.is_familiar || has_waited_by_part;
