@@ -39,7 +39,17 @@ async fn move_mouse(browser: &Browser, to: &Value) -> TestResult {
 }
 
 async fn click(browser: &Browser) -> TestResult {
-    mouse(browser, json!([{ "type": "pointerDown", "button": 0 }, { "type": "pointerUp", "button": 0 }])).await
+    click_button(browser, 0).await
+}
+
+async fn click_button(browser: &Browser, button: u8) -> TestResult {
+    mouse(browser, json!(["pointerDown", "pointerUp"].map(|kind| json!({ "type": kind, "button": button })))).await
+}
+
+async fn press(browser: &Browser, key: &str) -> TestResult {
+    let press = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
+    let actions = json!({ "actions": [{ "type": "key", "id": "keys", "actions": press }] });
+    browser.call("POST", "/actions", &actions).await.map(drop)
 }
 
 async fn touch(browser: &Browser, event: &str, points: Value) -> TestResult {
@@ -428,6 +438,73 @@ async fn findings_are_counted_and_keep_their_places_under_the_pointer() -> TestR
     browser.close().await
 }
 
+/// The findings keep their places only once the mouse is in their box.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn a_click_opens_no_finding_that_has_just_moved() -> TestResult {
+    const MIDDLE: u8 = 1;
+    const ENTER: &str = "\u{E007}";
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        block(world, ["a", "b", "c", "d"].map(String::from), lease).await?;
+        // Each finding takes one line, so all are in sight.
+        browser.call("POST", "/window/rect", &json!({ "width": 1280, "height": 700 })).await?;
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("Needs attention (4)"), json!(true)).await;
+        // The page's clock stands still, so that a slow test clicks as soon as a fast one.
+        let watch = "const now = Date.now(); Date.now = () => now;
+                     window.opens = [];
+                     for (const type of ['click', 'auxclick']) addEventListener(type, event => {
+                         opens.push(!event.defaultPrevented && event.target.closest('a')?.textContent);
+                         event.preventDefault();
+                     })";
+        browser.run(watch).await;
+        let opens = async |name: Value| {
+            browser.sees("return opens.length", json!(1)).await;
+            assert_eq!(browser.run("return opens.pop()").await, name);
+        };
+
+        // The user aims at `c`, and `d` takes its place.
+        let place = browser.run(&place_of("#attention", "c")).await;
+        world.client().delete("b/by-hand", None).await?;
+        browser.sees(&shows("Needs attention (3)"), json!(true)).await;
+        move_mouse(&browser, &place).await?;
+        click(&browser).await?;
+        opens(json!(false)).await;
+        click_button(&browser, MIDDLE).await?;
+        opens(json!(false)).await;
+
+        // A key always acts, and so does a click on a finding that has stayed, or that has moved a while ago.
+        browser.run("document.querySelector('#attention [href$=d]').focus()").await;
+        press(&browser, ENTER).await?;
+        opens(json!("d")).await;
+        move_mouse(&browser, &browser.run(&place_of("#attention", "a")).await).await?;
+        click(&browser).await?;
+        opens(json!("a")).await;
+        browser.run(&skip(1)).await;
+        move_mouse(&browser, &place).await?;
+        click_button(&browser, MIDDLE).await?;
+        opens(json!("d")).await;
+
+        // The user aims at `d`, and a new finding pushes `c` there.
+        move_mouse(&browser, &json!({ "x": 1, "y": 1 })).await?;
+        block(world, ["b".to_owned()], lease).await?;
+        browser.sees(&shows("Needs attention (4)"), json!(true)).await;
+        move_mouse(&browser, &place).await?;
+        click(&browser).await?;
+        opens(json!(false)).await;
+        for name in ["a", "b", "c", "d"] {
+            world.client().delete(format!("{name}/by-hand"), None).await?;
+        }
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
 async fn no_row_moves_when_findings_holders_or_the_notice_come_and_go() -> TestResult {
@@ -482,9 +559,7 @@ async fn tab_passes_the_findings_and_the_arrow_keys_reach_those_out_of_sight() -
         let focus_after = async |keys: &[&str]| {
             // A call has a time limit, and a busy browser takes long for each key.
             for key in keys {
-                let press = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
-                let actions = json!({ "actions": [{ "type": "key", "id": "keys", "actions": press }] });
-                browser.call("POST", "/actions", &actions).await?;
+                press(&browser, key).await?;
             }
             TestResult::Ok(browser.run("return document.activeElement.id || document.activeElement.textContent").await)
         };

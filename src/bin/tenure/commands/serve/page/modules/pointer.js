@@ -1,11 +1,11 @@
-// Keeps the order of the lists of the class `steady` while the user aims at a row. The styles keep the heights.
+// Keeps the order of the lists of the class `steady` while the user aims at a row.
 // A mouse shows where it aims. A finger does not, so on a touch screen all tables keep their order for some time.
 
 // All in milliseconds.
 const REST = 60_000; // after which a pointer aims at nothing. Otherwise a forgotten one would stop a list for ever
 const APPROACH = 2000; // for which a mouse that has moved may be on its way to a row
 const RENEWAL = 60_000; // for which the tables keep their order on a touch screen
-const REACTION = 1000; // between the sight of a row and the end of the tap on it
+const REACTION = 1000; // between the sight of a row and the end of the click or tap on it
 
 /** @type {Element | null} The list under the pointer. */
 let pointed = null;
@@ -16,7 +16,7 @@ let renewedAt = 0;
 let keeping = [];
 /** @type {WeakMap<Element, string[]>} */
 const keysOfList = new WeakMap();
-/** @type {WeakMap<Element, number>} When a row has last changed its place on a touch screen. */
+/** @type {WeakMap<Element, number>} When a row has last changed its place. */
 const shiftedAt = new WeakMap();
 
 document.addEventListener("pointerover", ({ target, pointerType }) => {
@@ -31,16 +31,20 @@ for (const type of ["pointermove", "wheel"]) {
     movedAt = Date.now();
   });
 }
-// If a row has only just come to this place, the finger has aimed at another one. A click by a key has no `detail`.
-document.addEventListener("click", (event) => {
-  const row = /** @type {Element} */ (event.target).closest(".steady > *");
-  const isTap = isTouch && event.detail > 0;
-  if (isTap && row && Date.now() - (shiftedAt.get(row) ?? 0) < REACTION) event.preventDefault();
-});
+document.addEventListener("click", ignoreIfShifted);
+document.addEventListener("auxclick", ignoreIfShifted);
 
-/** Returns where each row is that a finger can aim at. */
+/**
+ * If a row has only just come to this place, the user has aimed at another one. A click by a key has no `detail`.
+ * @param {MouseEvent} event
+ */
+function ignoreIfShifted(event) {
+  const row = /** @type {Element} */ (event.target).closest(".steady > *");
+  if (event.detail > 0 && row && Date.now() - (shiftedAt.get(row) ?? 0) < REACTION) event.preventDefault();
+}
+
 function topsOfRows() {
-  const rows = isTouch ? [...document.querySelectorAll(".steady > *")] : [];
+  const rows = [...document.querySelectorAll(".steady > *")];
   return new Map(rows.map((row) => [row, row.getBoundingClientRect().top]));
 }
 
