@@ -361,6 +361,8 @@ async fn rows_keep_their_places_under_the_pointer() -> TestResult {
         let mut waiting = two.mutex("c").enqueue().await?;
         let server = Server::start(world).await?;
         let (names, aim) = (cells_of("#overview", 1), place_of("#overview", "d"));
+        // The mouse has to reach the fourth row.
+        browser.call("POST", "/window/rect", &json!({ "width": 1000, "height": 900 })).await?;
         browser.open(&format!("http://{}/", server.address)).await?;
         browser.sees(&names, json!([["b"], ["c"], ["d"]])).await;
         let place = browser.run(&aim).await;
@@ -565,6 +567,10 @@ async fn tab_passes_the_findings_and_the_arrow_keys_reach_those_out_of_sight() -
         };
         browser.open(&format!("http://{}/", server.address)).await?;
         browser.sees(&shows("Needs attention (100)"), json!(true)).await;
+        // A notch of the wheel scrolls by 120 px. A line that one view cuts off has to be whole in the next.
+        let overlap = "const box = document.querySelector('#attention ul');
+                       return box.clientHeight - 120 >= parseInt(getComputedStyle(box).lineHeight)";
+        assert_eq!(browser.run(overlap).await, true);
         assert_eq!(focus_after(&[TAB, TAB]).await?, "n100");
         assert_eq!(focus_after(&[DOWN; 9]).await?, "n109");
         assert_eq!(focus_after(&[TAB]).await?, "search");
