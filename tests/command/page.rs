@@ -509,6 +509,58 @@ async fn a_click_opens_no_finding_that_has_just_moved() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
+async fn a_finding_whose_words_change_keeps_its_line() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let fail = async |job: &str, host: &str| {
+            let once = ["once", "--keep=7d", "--identity", host, job, "monday", "--", "false"];
+            soon("it ends", tenure(world, &once).output()).await
+        };
+        fail("report", "alpha").await?;
+        fail("sweep", "alpha").await?;
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("Needs attention (2)"), json!(true)).await;
+        let names = "return [...document.querySelectorAll('#attention li:not(.gone) a')].map(link => link.textContent)";
+
+        // A job is no finding while a try runs. So this one ends between two news, as a short try does.
+        let select = "window.line = document.querySelector('#attention li');
+                      line.querySelector('a').focus();
+                      getSelection().selectAllChildren(line)";
+        browser.run(select).await;
+        let status = world.client().get("~session/job/report", None).await?;
+        let status = status.kvs().first().ok_or("it has a status")?;
+        let same_lease = PutOptions::new().with_ignore_lease();
+        world.client().put(status.key(), status.value_str()?.replace("alpha", "beta"), Some(same_lease)).await?;
+        browser.sees(&shows("on beta"), json!(true)).await;
+        let kept = "return [line.contains(document.activeElement), getSelection().toString().includes('on beta')]";
+        assert_eq!(browser.run(kept).await, json!([true, true]));
+
+        // Under the mouse, neither longer nor shorter words move the next finding.
+        let (next, long) = (place_of("#attention", "sweep"), "a long identity ".repeat(12));
+        let is_cut = "return line.scrollHeight > line.clientHeight";
+        for host in [long.trim_end(), "gamma"] {
+            let place = browser.run(&next).await;
+            move_mouse(&browser, &browser.run(&place_of("#attention", "report")).await).await?;
+            fail("report", host).await?;
+            browser.sees(&format!("return line.textContent.includes('on {host}: failed')"), json!(true)).await;
+            assert_eq!(browser.run(names).await, json!(["report", "sweep"]));
+            assert_eq!(browser.run(&next).await, place);
+            let has_tooltip = browser.run("return line.title === line.textContent").await;
+            assert_eq!(has_tooltip, browser.run(is_cut).await);
+
+            move_mouse(&browser, &json!({ "x": 1, "y": 1 })).await?;
+            browser.sees(&is_near(&next, &place), json!(false)).await;
+            assert_eq!(browser.run(is_cut).await, false);
+        }
+        crate::fleet::forget_all(world).await
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn no_row_moves_when_findings_holders_or_the_notice_come_and_go() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {

@@ -86,15 +86,17 @@ pub(crate) struct Finding {
     /// As in the name's row.
     group: Option<String>,
     pub(crate) what: String,
-    #[serde(skip)]
+    /// A name has at most one finding of each concern. So the page knows a finding again when its words change.
     concern: Concern,
 }
 
 /// What a finding is about, in the order of the list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
 enum Concern {
     BlockedLock,
-    SlowLock,
+    LongHold,
+    GrowingQueue,
     Lease,
     Job,
 }
@@ -323,14 +325,14 @@ impl Summary {
             let age = Duration::from_secs(seconds(now).saturating_sub(held.since));
             if age > LONG_HOLD_THRESHOLD.max(3 * *longest) {
                 let (age, longest) = (age.as_secs(), longest.as_secs());
-                find(Concern::SlowLock, format!("held for {age} s; the longest of the last holds took {longest} s"));
+                find(Concern::LongHold, format!("held for {age} s; the longest of the last holds took {longest} s"));
             }
         }
 
         if let Some(before) = past.and_then(|past| past.waiting.iter().rev().nth(11))
             && row.waiting >= GROWING_QUEUE_THRESHOLD.max(2 * before)
         {
-            find(Concern::SlowLock, format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
+            find(Concern::GrowingQueue, format!("the queue grows: {} wait, {before} a minute ago", row.waiting));
         }
 
         // Each number of a pool is a lock of its own.

@@ -137,6 +137,24 @@ fn a_queue_that_grows_is_reported() {
     assert_eq!(page.findings_after(0), ["a: the queue grows: 10 wait, 5 a minute ago"]);
 }
 
+/// The page shows one line for each name and concern.
+#[test]
+fn the_findings_of_a_name_have_different_concerns() {
+    let mut page = Page::new();
+    for revision in [5, 7, 9] {
+        page.hold(6, [revision, revision + 1]);
+    }
+    page.model.apply(&[put("a/1-0", &says("one", "mutex"), 20)]);
+    for _ in 0..12 {
+        page.findings_after(5);
+    }
+    let waiters = (21..31).map(|n| put(&format!("a/{n:x}-0"), &says("two", "mutex"), n));
+    page.model.apply(&waiters.collect::<Vec<_>>());
+    let findings = page.summary.show(&page.model, None, page.now).findings;
+    let concerns: Vec<_> = findings.iter().map(|finding| finding.concern).collect();
+    assert_eq!(concerns, [Concern::LongHold, Concern::GrowingQueue]);
+}
+
 #[test]
 fn a_lease_that_its_owner_does_not_renew_is_reported() {
     let mut page = Page::new();

@@ -30,7 +30,7 @@
  * @property {Name[]} names
  * @property {string[]} gone
  * @property {[string, number, number][]} leases
- * @property {{ name: string, group: string | null, what: string }[]} attention
+ * @property {{ name: string, group: string | null, concern: string, what: string }[]} attention
  * @property {number} more_attention
  * @property {import("./opened.js").Details} [details]
  */

@@ -71,13 +71,16 @@ export function steadily(draw) {
   if (![...before.keys()].every(stays)) for (const row of after.keys()) if (!stays(row)) shiftedAt.set(row, now);
 }
 
+/** @param {Element} list */
+export const keepsRows = (list) => keeping.includes(list);
+
 /**
  * Returns the keys of the rows to draw. A list that keeps its rows gets new ones at its end.
  * @param {Element} list
  * @param {string[]} wanted
  */
 export function keysToDraw(list, wanted) {
-  const kept = (keeping.includes(list) && keysOfList.get(list)) || [];
+  const kept = (keepsRows(list) && keysOfList.get(list)) || [];
   const keys = [...new Set([...kept, ...wanted])];
   keysOfList.set(list, keys);
   return keys;
