@@ -561,6 +561,39 @@ async fn a_finding_whose_words_change_keeps_its_line() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
+async fn long_names_can_be_told_apart() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let lease = world.client().lease_grant(600, None).await?.id();
+        let stem = "production/payments/reconciliation/europe-west/worker-0";
+        let names = [format!("{stem}1"), format!("{stem}2"), "x".repeat(900)];
+        for name in &names {
+            hold(world, name, lease).await?;
+        }
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("3 of 3 names"), json!(true)).await;
+        let links = "const links = [...document.querySelectorAll('#overview td a')];";
+        let are_cut = format!("{links} return links.map(link => link.scrollHeight > link.clientHeight)");
+        for width in [320, 1280, 1024] {
+            let size = json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
+            let size = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
+            browser.call("POST", "/goog/cdp/execute", &size).await?;
+            browser.sees("return innerWidth", json!(width)).await;
+            assert_eq!(browser.run(&are_cut).await, json!([false, false, true]), "{width} px");
+        }
+        assert_eq!(browser.run(&format!("{links} return links[2].closest('[title]')?.title")).await, names[2]);
+        // The names take no room from the identities.
+        assert_eq!(browser.run("return document.querySelector('[data-sort=holder]').offsetWidth >= 180").await, true);
+        world.client().lease_revoke(lease).await?;
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn no_row_moves_when_findings_holders_or_the_notice_come_and_go() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {

@@ -81,6 +81,7 @@ function drawRow([title, kind, holder, held, lease, waiting, handoffs], key) {
     return;
   }
   content(title, linkTo(name.name, name.group));
+  attribute(title, "title", name.name);
   text(kind, name.kind);
   longText(holder, heldBy(name));
   text(held, name.held && (name.held.at_least ? "≥ " : "") + duration(now - name.held.since));
