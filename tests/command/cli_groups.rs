@@ -111,9 +111,21 @@ async fn a_key_that_takes_a_number_is_a_finding_while_somebody_waits_for_the_poo
         // One server has watched the key, and the other has read it.
         for server in [watching, Server::start(world).await?] {
             until("the finding", async || server.get("/news/0").await.unwrap().body.contains(warning)).await;
+            let page = server.get("/news/0/name=pool%2F0").await?.body;
+            let blocked = serde_json::from_str::<Value>(&page)?["details"]["blocked"].to_string();
+            assert!(blocked.contains(warning), "{blocked}");
         }
         assert!(said("pool").await?.contains(warning));
-        world.client().delete("pool/0/x", None).await?;
+        assert!(said("pool/0").await?.contains(warning));
+
+        // The pool has no number 1, so that key keeps nobody waiting.
+        world.client().put("pool/1/x", "y", None).await?;
+        assert!(said("pool/1").await?.contains("would block"));
+        let listed = String::from_utf8(soon("it ends", tenure(world, &["ls", "--all"]).output()).await?.stderr)?;
+        assert!(listed.contains(&format!("pool/0: {warning}")) && listed.contains("would block"), "{listed}");
+        for key in ["pool/0/x", "pool/1/x"] {
+            world.client().delete(key, None).await?;
+        }
         soon("it has the number", waiter).await??;
         Ok(session.close().await?)
     })

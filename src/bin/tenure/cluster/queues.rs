@@ -245,8 +245,7 @@ impl Queue {
     }
 
     /// Warns of the first key without a lease that is in the way.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let usage = Usage::of(self.contenders());
+    pub(crate) fn warning(&self, usage: Usage) -> Option<String> {
         self.contenders().find_map(|place| place.warning(usage))
     }
 

@@ -13,6 +13,7 @@ use crate::cluster::reader::Reader;
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 use crate::failure::{Exit, Failure};
+use crate::numbered::numbered;
 use crate::options::Scope;
 use crate::output::{Output, Table, base64_unless_text, with_field};
 
@@ -34,7 +35,7 @@ pub(crate) async fn ls(common: &Common, scope: &Scope, output: Output) -> Result
         if let Some(finding) = listed.job.as_ref().and_then(JobReport::finding) {
             output.note(format_args!("{}: {finding}", listed.name));
         }
-        if let Some(warning) = listed.warning() {
+        if let Some(warning) = listed.warning(model.usage(&listed.name, listed.usage())) {
             output.note(format_args!("{}: {warning}", listed.name));
         }
     }
@@ -131,7 +132,15 @@ async fn tell_of_job(name: &str, job: &JobReport, output: Output) -> Result<(), 
 async fn read_name(reader: &Reader, name: &str) -> Result<Model, Failure> {
     // In this order, the queue has each try of a job that still runs, or the try is newer than the revision.
     let (mut queues, revision) = reader.numbers(name).await?;
-    queues.push(reader.queue(name.to_owned()).await?.declared());
+    let queue = reader.queue(name.to_owned()).await?.declared();
+    // A key without a lease may block the waiters of a pool. If the user may not read them, the name is still shown.
+    if let Some((pool, _)) = numbered(name)
+        && queue.iter().any(|place| place.waiter.lease() == 0)
+        && let Ok(waiters) = reader.queue(pool.to_owned()).await
+    {
+        queues.push(waiters);
+    }
+    queues.push(queue);
     let mut model = Model::new(&reader.namespace, Instant::now());
     let sessions = reader.sessions(name).await?;
     model.read(Snapshot { revision, queues, sessions, jobs: reader.job(name).await? });

@@ -131,8 +131,7 @@ impl<'a> Listed<'a> {
     }
 
     /// Warns of the first key without a lease that is in the way.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let usage = self.usage();
+    pub(crate) fn warning(&self, usage: Usage) -> Option<String> {
         let below_numbers = self.numbers.iter().flat_map(|keys| keys.iter()).filter(|place| !place.may_hide_lease);
         self.contenders().chain(below_numbers).find_map(|place| place.warning(usage))
     }

@@ -16,7 +16,7 @@ use tenure::etcd_client::{Event, EventType, KeyValue};
 
 use super::listed::{Listed, Name};
 use crate::cluster::jobs::{JobReport, Jobs};
-use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue};
+use crate::cluster::queues::{KeyPrefix, PARTITION, Place, Queue, Usage};
 use crate::cluster::sessions::Sessions;
 use crate::cluster::snapshot::Snapshot;
 use crate::numbered::numbered;
@@ -270,10 +270,19 @@ impl Model {
 
     /// Warns of a key without a lease among the [entries](Self::entries) of a name.
     pub(crate) fn warning(&self, name: &str) -> Option<String> {
-        match self.pool(name) {
-            Some(pool) => pool.warning(),
-            None => self.names.get(name)?.queue.warning(),
+        if let Some(pool) = self.pool(name) {
+            return pool.warning(pool.usage());
         }
+        let queue = &self.names.get(name)?.queue;
+        queue.warning(self.usage(name, Usage::of(queue.contenders())))
+    }
+
+    /// Returns the usage of a name, given that of its `own` keys. Whoever waits for a pool waits for each of its
+    /// numbers, but has no key below them.
+    pub(crate) fn usage(&self, name: &str, own: Usage) -> Usage {
+        let Some((pool, number)) = numbered(name) else { return own };
+        let awaited = self.names.get(pool).and_then(Name::awaited_pool);
+        if awaited.is_some_and(|(_, count)| number < count) { Usage::InUse } else { own }
     }
 
     /// Returns the line of the pool `name`, if it is one.

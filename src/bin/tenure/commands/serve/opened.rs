@@ -34,7 +34,7 @@ impl Opened {
         let queue = if part("members").is_empty() { model.entries(name) } else { Vec::new() };
         json!({
             "is_outside": !model.scope.has(name),
-            "blocked": model.other_keys(name).and_then(blockage),
+            "blocked": model.other_keys(name).and_then(|keys| blockage(keys, model.usage(name, Usage::Unused))),
             "occupancy": model.pool(name).and_then(|pool| pool.occupancy()),
             "job": model.job(name).as_ref().map_or_default(facts),
             "queue": table(&queue, |place| entry(place, model)),
@@ -50,10 +50,10 @@ fn table<T>(all: &[T], row: impl Fn(&T) -> Value) -> Value {
 }
 
 /// These keys may be the data of another program, so the page names only one of them.
-fn blockage(keys: &Queue) -> Option<String> {
+fn blockage(keys: &Queue, usage: Usage) -> Option<String> {
     let key = keys.iter().next()?.waiter.key();
-    let warning = keys.iter().filter(|place| !place.may_hide_lease).find_map(|place| place.warning(Usage::Unused));
-    let effect = Usage::Unused.effect_of_key();
+    let warning = keys.iter().filter(|place| !place.may_hide_lease).find_map(|place| place.warning(usage));
+    let effect = usage.effect_of_key();
     warning.or_else(|| Some(format!("the key {key} {effect} until it is deleted or its lease ends")))
 }
 

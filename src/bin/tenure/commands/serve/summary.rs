@@ -310,7 +310,9 @@ impl Summary {
         }
 
         // Keys that keep nobody waiting may be other data, and an alert for them would never end.
-        if let Some(warning) = listed.warning().filter(|_| listed.usage() == Usage::InUse) {
+        if listed.usage() == Usage::InUse
+            && let Some(warning) = listed.warning(Usage::InUse)
+        {
             find(Concern::BlockedLock, warning);
         }
 
