@@ -145,9 +145,12 @@ async fn waiters_before_many_keys_hold_on_a_real_connection_that_trickles() -> T
     Ok(())
 }
 
-/// Asks for a name at this interval, until it is dropped. Collects the outcomes, each with the time of its call.
+/// When a call began, and what it has returned.
+type Outcome = (Instant, tenure::Result<()>);
+
+/// Asks for a name at an interval, until it is dropped.
 struct Callers {
-    outcomes: Arc<Mutex<Vec<(Instant, tenure::Result<()>)>>>,
+    outcomes: Arc<Mutex<Vec<Outcome>>>,
     _asking: AbortOnDropHandle<()>,
 }
 
