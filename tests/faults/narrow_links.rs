@@ -1,6 +1,7 @@
 //! A queue moves although a list of all its keys does not arrive in time. If no read arrives, the session warns.
 
 use std::assert_matches;
+use std::mem::take;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tenure::etcd_client::{Channel, Client, PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Session, Ticket};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body;
 use tower::util::BoxCloneSyncService;
@@ -145,12 +146,9 @@ async fn waiters_before_many_keys_hold_on_a_real_connection_that_trickles() -> T
     Ok(())
 }
 
-/// When a call began, and what it has returned.
-type Outcome = (Instant, tenure::Result<()>);
-
 /// Asks for a name at an interval, until it is dropped.
 struct Callers {
-    outcomes: Arc<Mutex<Vec<Outcome>>>,
+    outcomes: Arc<Mutex<Vec<tenure::Result<()>>>>,
     _asking: AbortOnDropHandle<()>,
 }
 
@@ -163,9 +161,8 @@ impl Callers {
             loop {
                 let (mutex, collected) = (mutex.clone(), collected.clone());
                 calls.spawn(async move {
-                    let asked = Instant::now();
                     let outcome = mutex.try_with_for(limit, async |_| sleep(work).await).await;
-                    collected.lock().unwrap().push((asked, outcome));
+                    collected.lock().unwrap().push(outcome);
                 });
                 sleep(interval).await;
             }
@@ -173,12 +170,11 @@ impl Callers {
         Self { outcomes, _asking: AbortOnDropHandle::new(asking) }
     }
 
-    /// Returns the outcomes of the calls that begin and end in the next `period`.
+    /// Returns the outcomes of the calls that end in the next `period`.
     async fn during(&self, period: Duration) -> Vec<tenure::Result<()>> {
-        let begun = Instant::now();
+        self.outcomes.lock().unwrap().clear();
         sleep(period).await;
-        let mut outcomes = self.outcomes.lock().unwrap();
-        outcomes.drain(..).filter(|(asked, _)| *asked >= begun).map(|(_, outcome)| outcome).collect()
+        take(&mut self.outcomes.lock().unwrap())
     }
 }
 
@@ -210,10 +206,11 @@ async fn an_overloaded_name_is_granted_again_after_one_lost_list() -> TestResult
     let etcd = FakeEtcd::new();
     let (ours, link) = ListLink::session(&etcd, TTL).await?;
     etcd.latency(Duration::from_millis(10));
-    let callers = Callers::start(&ours, "name", Duration::from_millis(1), Duration::from_millis(500), PERIOD / 100);
-    let holds = async || callers.during(PERIOD).await.into_iter().flatten().count();
+    // A call with a shorter limit would wait longer without an answer. That gives one waiter the time for its parts.
+    let callers = Callers::start(&ours, "name", Duration::from_millis(1), PERIOD, PERIOD / 100);
+    let holds = async || callers.during(PERIOD / 2).await.into_iter().flatten().count();
     // The queue reaches its length.
-    sleep(PERIOD / 2).await;
+    sleep(PERIOD * 3 / 2).await;
     let before = holds().await;
 
     let mut has_lost = false;
@@ -222,9 +219,9 @@ async fn an_overloaded_name_is_granted_again_after_one_lost_list() -> TestResult
         has_lost |= loses;
         (!loses).then_some(Duration::ZERO)
     });
-    sleep(PERIOD / 2).await;
-    let meanwhile = holds().await;
     sleep(PERIOD).await;
+    let meanwhile = holds().await;
+    sleep(PERIOD * 3 / 2).await;
     let after = holds().await;
     assert!(meanwhile < before / 2 && after > before / 2, "{before}, {meanwhile} and {after} holds");
     Ok(())
