@@ -43,6 +43,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use tonic::Code;
 
 use self::backend::Backend;
 use self::proxy::Link;
@@ -411,8 +412,16 @@ pub(crate) async fn disable_auth(world: &World) -> TestResult {
     let mut root = Client::connect(world.etcd.endpoints(), Some(options)).await?;
     let leases = root.lease_client();
     equals("leases", 0, async || reply(async || leases.clone().leases().await).await.leases().len()).await;
-    root.auth_disable().await?;
-    Ok(())
+    // A member that catches up after a fault does not know a new token yet.
+    let is_unknown_token =
+        |error: &_| matches!(error, etcd_client::Error::GRpcStatus(status) if status.code() == Code::Unauthenticated);
+    let mut outcome = Ok(());
+    until("the token is known", async || {
+        outcome = root.auth_disable().await.map(drop);
+        !outcome.as_ref().is_err_and(is_unknown_token)
+    })
+    .await;
+    Ok(outcome?)
 }
 
 /// Counts the threads of this process that have this name.
