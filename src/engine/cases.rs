@@ -311,6 +311,7 @@ fn a_session_key_that_does_not_advance_proves_a_rewind() {
     let give_up = |t| [Acquire(t, Wait), Release(t, AtOnce), Delay(0), Advance(0), Advance(0)];
     play(&mut world, &[Save]);
     play(&mut world, &give_up(0));
+    play(&mut world, &[Tick(0); Limits::USUAL.rewrite_pause as usize]);
     play(&mut world, &[Restore]);
     play(&mut world, &give_up(1));
     assert!(world.apply(Acquire(2, Wait)).is_none(), "the session has kept its lease");
