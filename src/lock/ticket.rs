@@ -94,6 +94,8 @@ impl<G: Grant> Ticket<G> {
     /// Returns how many are before you in the queue. It is your turn if that is 0, and with readers or a semaphore
     /// perhaps earlier. You hold the lock only when [`granted`](Self::granted) has returned.
     ///
+    /// Each call reads the whole queue, so ask rarely: 200 waiters that asked once a second cost 1.5 MB/s.
+    ///
     /// # Errors
     ///
     /// - [`Error::Unknown`] if etcd does not answer in time, and [`Error::Etcd`] if it refuses or cannot be reached.
