@@ -33,6 +33,9 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(15);
 /// - A member that has lost contact with its cluster returns an error instead of staying silent.
 /// - An expired authentication token is renewed.
 ///
+/// These options also apply to [your own calls](crate::guide::connecting#your-own-client) on the client. So
+/// etcd-client's `lock()` and `campaign()` fail if they wait for 5 s, and your watches end when etcd loses its quorum.
+///
 /// Unless you add TLS options, a session trusts at `https://` endpoints the root certificates of the features
 /// `tls-native-roots` and `tls-webpki-roots`.
 #[must_use = "options do nothing until a client is connected with them"]
@@ -48,13 +51,15 @@ pub fn connect_options() -> ConnectOptions {
 
 /// Connects a client that finds its way to etcd anew whenever a connection ends, as the client of a session does.
 ///
-/// Use it [instead of `Client::connect`](crate::guide::connecting#your-own-client): for a [`Viewer`](crate::Viewer),
-/// for [`Session::open`](crate::Session::open), and for requests and watches of your own. `options` is called before
-/// every connection, for example to read certificates again: see
+/// Use it for a [`Viewer`](crate::Viewer), or for short requests of your own. If you have a session,
+/// [`Session::client`](crate::Session::client) is simpler. **With [`connect_options`], your own calls end after 5 s**,
+/// so [keep a client from `Client::connect`](crate::guide::connecting#your-own-client) for calls that wait.
+///
+/// `options` is called before every connection, for example to read certificates again: see
 /// [`SessionBuilder::connect_with_fn`](crate::SessionBuilder::connect_with_fn).
 ///
 /// With a password, begin with [`connect_options`]. The client needs its token refresh, because a token can expire
-/// after any move to another member.
+/// after any move to another member. A watch [refreshes no token](crate::guide::connecting#passwords).
 ///
 /// # Examples
 ///

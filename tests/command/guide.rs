@@ -62,6 +62,52 @@ async fn these_are_only_compiled(endpoints: &str, shutdown: CancellationToken) -
     Ok(())
 }
 
+/// The block waits for etcd, which `connect_client` with a password does not. Its client has the limit that the page
+/// names.
+#[tokio::test]
+async fn the_client_of_a_session_logs_in_and_gives_up_waiting() -> Result<()> {
+    let etcd = Etcd::start().await?;
+    let (endpoints, password) = (etcd.endpoints(), "secret");
+    let mut root = etcd.client().await?;
+    root.role_add("root").await?;
+    for user in ["root", "myapp"] {
+        root.user_add(user, password, None).await?;
+        root.user_grant_role(user, "root").await?;
+    }
+    root.auth_enable().await?;
+    etcd.kill(0)?;
+
+    let options = move || Ok(tenure::connect_options().with_user("myapp", password));
+    assert_matches!(tenure::connect_client(etcd.endpoints(), options).await.err(), Some(Error::Etcd { .. }));
+    let starting = async {
+        block!(connecting, 4);
+        anyhow::Ok(session)
+    };
+    let (session, restarted) = tokio::join!(starting, etcd.restart(0));
+    restarted?;
+    let session = session?;
+    assert_eq!(value(&session, "myapp/state").await?, "started");
+
+    let _guard = session.mutex("busy").lock().await?;
+    let (mut client, begun) = (session.client(), Instant::now());
+    let waited = timeout(Duration::from_secs(60), client.lock("busy", None)).await?;
+    assert!(waited.is_err() && begun.elapsed() >= Duration::from_secs(4), "{waited:?}");
+    Ok(session.close().await?)
+}
+
+#[tokio::test]
+async fn a_holder_that_deletes_its_own_prefix_gets_lost() -> Result<()> {
+    use tenure::etcd_client::{DeleteOptions, Txn, TxnOp};
+
+    let (_etcd, session) = start().await?;
+    session.client().put("accounts/7/orders/1", "open", None).await?;
+    let delete = Txn::new().and_then([TxnOp::delete("accounts/7/", Some(DeleteOptions::new().with_prefix()))]);
+    let outcome = session.mutex("accounts/7").with(async |guard| guard.txn(delete).await).await;
+    assert_matches!(outcome, Err(Error::Lost(_)));
+    assert_eq!(value(&session, "accounts/7/orders/1").await?, "");
+    Ok(())
+}
+
 #[tokio::test]
 async fn each_form_of_a_mutex_gets_a_free_lock() -> Result<()> {
     let etcd = Etcd::start().await?;
