@@ -50,14 +50,6 @@ pub(crate) struct SharedStreams {
     check_reads: Semaphore,
 }
 
-/// Why an observer reads. A check must not delay a start.
-#[derive(Clone, Copy)]
-pub(crate) enum ReadPurpose {
-    Start,
-    /// The check of a busy watch, or the read after silence.
-    Check,
-}
-
 /// The right to send a read.
 pub(crate) struct ReadTurn<'a> {
     purpose: CallPurpose,
@@ -158,11 +150,11 @@ impl SharedStreams {
     }
 
     /// Waits for a turn to [read](Self::read), for one TTL at most: observers whose runtime stands still keep theirs.
-    /// Cancel safe.
-    pub(crate) async fn turn(&self, purpose: ReadPurpose) -> ReadTurn<'_> {
-        let (purpose, turns) = match purpose {
-            ReadPurpose::Start => (CallPurpose::Work, &self.start_reads),
-            ReadPurpose::Check => (CallPurpose::Check, &self.check_reads),
+    /// Checks have turns of their own, because they must not delay the start of a watch. Cancel safe.
+    pub(crate) async fn turn(&self, purpose: CallPurpose) -> ReadTurn<'_> {
+        let turns = match purpose {
+            CallPurpose::Work => &self.start_reads,
+            CallPurpose::Check => &self.check_reads,
         };
         let permit = patiently(self.ttl, self.requests.recovery.over(), turns.acquire()).await;
         ReadTurn { purpose, _permit: permit.and_then(Result::ok) }

@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::step::{ElectionRead, ObserverState};
-use crate::client::watch::shared::{ReadPurpose, SharedStreams};
+use crate::client::budget::CallPurpose;
+use crate::client::watch::shared::SharedStreams;
 use crate::error::{CallError, Verdict};
 use crate::latest::Latest;
 use crate::name::Name;
@@ -98,7 +99,7 @@ impl CheckReader {
     /// Sends one check. Returns whether it has found a difference.
     async fn compare(&self, state: &ObserverState) -> Result<bool, CallError> {
         let revision = state.revision().expect("an observer reads before it follows a watch");
-        let turn = self.streams.turn(ReadPurpose::Check).await;
+        let turn = self.streams.turn(CallPurpose::Check).await;
         if self.is_in_trouble() {
             return Ok(false);
         }

@@ -23,10 +23,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::check::BusyCheck;
 use super::step::{Continuation, ElectionRead, Event, Observation, ObserverState, What, step};
 use crate::backoff;
+use crate::client::budget::CallPurpose;
 use crate::client::data_below;
 use crate::client::kv::Epoch;
 use crate::client::watch::relay::{Refusal, Relayed, StreamFailure};
-use crate::client::watch::shared::{ReadPurpose, ReadTurn, SharedStreams, SharedWatch, StreamChoice};
+use crate::client::watch::shared::{ReadTurn, SharedStreams, SharedWatch, StreamChoice};
 use crate::client::watch::token::{TokenAge, pause_after_break};
 use crate::client::watch::unshared;
 use crate::election::leader::Leader;
@@ -220,7 +221,7 @@ impl Observer {
     async fn start(&mut self, watch: &mut SharedWatch, choice: StreamChoice) -> Result<WatchOrigin, Break> {
         // The watch comes first. Its stream logs in if that is needed, and an older read would leave a gap.
         self.created(watch).await?;
-        let present = self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
+        let present = self.read(self.streams.turn(CallPurpose::Work).await, GetOptions::new()).await?;
         match self.state.continuation(&present) {
             Continuation::Present => {
                 self.check.cancel();
@@ -253,7 +254,7 @@ impl Observer {
         let streams = self.streams.clone();
         loop {
             let silent_at = heard + streams.ttl;
-            let silence = sleep_until(silent_at).then(|()| streams.turn(ReadPurpose::Check));
+            let silence = sleep_until(silent_at).then(|()| streams.turn(CallPurpose::Check));
             let outcome = tokio::select! {
                 biased;
                 () = epoch.over() => return Break::Rewound,
@@ -281,7 +282,7 @@ impl Observer {
             return Ok(response);
         }
         if lacks_user(response.cancel_reason()) {
-            self.read(self.streams.turn(ReadPurpose::Start).await, GetOptions::new()).await?;
+            self.read(self.streams.turn(CallPurpose::Work).await, GetOptions::new()).await?;
         }
         Err(Break::cancelled(response.cancel_reason(), response.compact_revision()))
     }
@@ -299,7 +300,7 @@ impl Observer {
     /// Goes on at the oldest `revision` that etcd still has. If etcd refuses that for good, the next watch starts at
     /// the present.
     async fn skip_to(&mut self, revision: i64) -> Result<(), Break> {
-        let turn = self.streams.turn(ReadPurpose::Start).await;
+        let turn = self.streams.turn(CallPurpose::Work).await;
         match self.read(turn, GetOptions::new().with_revision(revision)).await {
             Ok(then) if !self.state.has_reached(revision) => self.advance(Event { revision, ..then.into() }),
             Ok(_) | Err(Break::Failed(_)) => self.state.start_afresh(),
