@@ -5,24 +5,23 @@
 //!
 //! 1. The lease is checked before every report. So a lease past its deadline grants nothing.
 //! 2. Callers are woken and requests are sent after the mutex is unlocked. No subscriber or recorder runs under it.
-//! 3. One task ticks for all places, and sleeps while none needs a tick.
+//! 3. One [task](ticker) ticks for all places.
 
 pub(crate) mod claim;
 mod outbox;
 mod send;
 mod standstill;
 pub(super) mod state;
+pub(super) mod ticker;
 mod uses;
 pub(crate) mod view;
 
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use etcd_client::KeyValue;
-use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use self::state::{CallerId, DriverState, GivenUp, RunningEngine};
 use self::view::{PlaceView, Progress, Status};
@@ -397,30 +396,5 @@ fn plan_tick(state: &mut DriverState, deferred: &mut Deferred) {
     if throttled != state.throttled {
         state.throttled = throttled;
         deferred.wakes_ticker = true;
-    }
-}
-
-/// The ticker: it ticks and waits for retry tokens, until the session closes.
-pub(super) async fn run(core: Arc<Core>) {
-    let mut timer = pin!(sleep(TICK_INTERVAL));
-    let mut is_set = false;
-    loop {
-        let throttled = core.driver_state().throttled;
-        tokio::select! {
-            () = core.closing() => return,
-            Some(()) = OptionFuture::from(throttled.map(|kind| core.budget.until_allowed(kind))) => {
-                core.report(|_| ());
-            }
-            () = core.driver.wake.notified() => {}
-            () = &mut timer, if is_set => {
-                is_set = false;
-                core.driver_state().is_ticking = false;
-                core.report(RunningEngine::tick);
-            }
-        }
-        if core.driver_state().is_ticking && !is_set {
-            is_set = true;
-            timer.as_mut().reset(Instant::now() + TICK_INTERVAL);
-        }
     }
 }
