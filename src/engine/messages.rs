@@ -16,6 +16,9 @@ pub(crate) type RequestId = u64;
 /// ticks instead.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A read is slow after so many ticks, and is due for its first hedge. If the session sends none, its ticks stop there.
+pub(crate) const TICKS_OF_SLOW_READ: u32 = 6;
+
 /// The limit of a list that has none.
 pub(crate) const NO_LIST_LIMIT: usize = usize::MAX;
 
@@ -128,6 +131,8 @@ pub(crate) enum Output {
     /// Nobody waits for that receipt any more.
     Unask(Key),
     Tell(PlaceId, PlaceEvent),
+    /// For the log: a list of this queue has failed, so it asks for less for so many reads.
+    AsksForLess(Arc<Name>, u32),
     /// A reply has shown that the lease is lost.
     EndLease(Loss),
 }

@@ -34,11 +34,11 @@ use crate::engine::Engine;
 use crate::engine::batch::Batch;
 use crate::engine::messages::{
     CheckProgress, End, EngineConfig, HandOff, Limits, LockRequest, Notice, Output, PlaceEvent, PlaceId, Request,
-    TICK_INTERVAL, WaitMode,
+    WaitMode,
 };
 use crate::engine::value::{DirectSeal, Value};
 use crate::error::Loss;
-use crate::name::Key;
+use crate::name::{Key, Name};
 use crate::owner::lease_of;
 use crate::printable::printable;
 use crate::workers::share_woken_task;
@@ -60,6 +60,8 @@ struct Deferred {
     loss: Option<(Arc<Lease>, Loss)>,
     requests: Vec<Arc<Request>>,
     woken: Vec<Arc<PlaceView>>,
+    /// Queues that ask for less from now on, and for how many reads.
+    pauses: Vec<(Arc<Name>, u32)>,
 }
 
 impl Core {
@@ -286,6 +288,7 @@ impl Core {
                 running.questions.remove(&key);
             }
             Output::Tell(id, event) => self.tell_place(running, id, event, deferred),
+            Output::AsksForLess(name, reads) => deferred.pauses.push((name, reads)),
             Output::EndLease(loss) => {
                 running.lease.mark(loss);
                 deferred.loss = Some((running.lease.clone(), loss));
@@ -335,6 +338,9 @@ impl Core {
         }
         for place in &deferred.woken {
             place.changed.notify_waiters();
+        }
+        for (name, reads) in deferred.pauses {
+            tracing::debug!(name = name.as_str(), reads, "a queue asks for less");
         }
     }
 

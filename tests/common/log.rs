@@ -28,12 +28,12 @@ impl Log {
         (log, tracing::subscriber::set_default(subscriber))
     }
 
-    /// Does the same for the lines of the checks alone, down to DEBUG.
-    pub(crate) fn of_checks() -> (Self, DefaultGuard) {
+    /// Does the same for the lines of one target alone, down to DEBUG.
+    pub(crate) fn of_target(target: &str) -> (Self, DefaultGuard) {
         let log = Self::default();
         let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(log.clone());
-        let checks = Targets::new().with_target("tenure::check", Level::DEBUG);
-        (log, tracing::subscriber::set_default(tracing_subscriber::registry().with(lines).with(checks)))
+        let wanted = Targets::new().with_target(target, Level::DEBUG);
+        (log, tracing::subscriber::set_default(tracing_subscriber::registry().with(lines).with(wanted)))
     }
 
     pub(crate) fn written(&self) -> String {

@@ -317,7 +317,7 @@ async fn a_check_that_agrees_or_fails_has_no_effect() -> TestResult {
 async fn a_check_that_finds_a_change_is_logged() -> TestResult {
     let world = Tapped::start().await?;
     let mut observer = world.observers(1).await?.remove(0);
-    let (log, _listening) = Log::of_checks();
+    let (log, _listening) = Log::of_target("tenure::check");
     world.lose_resignation().await?;
     assert_eq!(while_busy(&world.direct, SECOND, next_leader(&mut observer)).await?, "b");
     assert!(log.written().contains("a check found that the candidates have changed name=\"e\""), "{}", log.written());

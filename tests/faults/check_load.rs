@@ -177,7 +177,7 @@ async fn a_prompt_etcd_is_checked_in_every_round() -> TestResult {
 #[tokio::test(start_paused = true)]
 async fn a_round_that_is_left_out_is_logged_with_its_reason() -> TestResult {
     let world = Tapped::start().await?;
-    let (log, _listening) = Log::of_checks();
+    let (log, _listening) = Log::of_target("tenure::check");
     world.etcd.latency(SECOND * 3 / 10);
     sleep(TTL * 4).await;
     assert_eq!(log.written(), "", "the session has nothing to check");

@@ -256,7 +256,7 @@ async fn only_a_check_that_finds_a_change_is_logged() -> TestResult {
     let mut ticket = ours.mutex("name").enqueue().await?;
     let mut members = ours.group("group").observe().await?;
     members.next().await;
-    let (log, _listening) = Log::of_checks();
+    let (log, _listening) = Log::of_target("tenure::check");
     sleep(TTL * 8).await;
     assert_eq!(log.written(), "");
 

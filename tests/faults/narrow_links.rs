@@ -1,4 +1,5 @@
-//! A queue moves although a list of all its keys does not arrive in time. If no read arrives, the session warns.
+//! A queue moves although a list of all its keys does not arrive in time, and a link that is well pays little for
+//! that. If no read arrives, the session warns.
 
 use std::assert_matches;
 use std::mem::take;
@@ -6,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, Full};
+use prost::Message as _;
+use tenure::etcd_client::proto::PbRangeRequest;
 use tenure::etcd_client::{Channel, Client, PutOptions, Txn, TxnOp};
 use tenure::testing::FakeEtcd;
 use tenure::{Error, Guard, Session, Ticket};
@@ -27,8 +30,24 @@ const TOO_LATE: Duration = Duration::from_secs(6);
 
 const WARNING: &str = "a queue stands still";
 
-/// How long a reply of so many bytes takes, or `None` if its stream is reset.
-type Delay = Box<dyn FnMut(usize) -> Option<Duration> + Send>;
+/// What becomes of a reply, and after which time.
+#[derive(Clone, Copy)]
+enum Fate {
+    Arrives(Duration),
+    Reset(Duration),
+}
+
+const PROMPT: Fate = Fate::Arrives(Duration::ZERO);
+
+/// A read that etcd has answered.
+struct List {
+    /// The size of the reply.
+    bytes: usize,
+    /// It asks for all keys of a queue.
+    is_shared: bool,
+}
+
+type Delay = Box<dyn FnMut(List) -> Fate + Send>;
 
 /// The way to an etcd in memory, on which the replies to lists take time. All other replies get through.
 #[derive(Clone)]
@@ -36,20 +55,20 @@ struct ListLink(Arc<Mutex<Delay>>);
 
 impl ListLink {
     async fn session(etcd: &FakeEtcd, ttl: Duration) -> TestResult<(Session, Self)> {
-        let link = Self(Arc::new(Mutex::new(Box::new(|_| Some(Duration::ZERO)))));
+        let link = Self(Arc::new(Mutex::new(Box::new(|_| PROMPT))));
         let (etcd, over) = (etcd.clone(), link.clone());
         let service = tower::service_fn(move |request| over.clone().carry(etcd.clone(), request));
         let client = Client::from_channel(Channel::Custom(BoxCloneSyncService::new(service)), None).await?;
         Ok((Session::builder(client).ttl(ttl).open().await?, link))
     }
 
-    fn delay(&self, delay: impl FnMut(usize) -> Option<Duration> + Send + 'static) {
+    fn delay(&self, delay: impl FnMut(List) -> Fate + Send + 'static) {
         *self.0.lock().unwrap() = Box::new(delay);
     }
 
     /// Lets all replies above a size come too late.
     fn block_above(&self, bytes: usize) {
-        self.delay(move |size| Some(if size > bytes { TOO_LATE } else { Duration::ZERO }));
+        self.delay(move |list| if list.bytes > bytes { Fate::Arrives(TOO_LATE) } else { PROMPT });
     }
 
     async fn carry(
@@ -57,18 +76,27 @@ impl ListLink {
         etcd: FakeEtcd,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, tower::BoxError> {
-        let is_list = request.uri().path().ends_with("/Range");
-        let response = etcd.serve(request).await;
-        if !is_list {
-            return Ok(response);
+        if !request.uri().path().ends_with("/Range") {
+            return Ok(etcd.serve(request).await);
         }
-        let (head, body) = response.into_parts();
+        let (head, body) = request.into_parts();
+        let message = body.collect().await?.to_bytes();
+        // gRPC puts five bytes before it.
+        let range = PbRangeRequest::decode(&message[5..])?;
+        let is_shared = range.key.ends_with(b"/") && range.limit == 0;
+
+        let (head, body) =
+            etcd.serve(http::Request::from_parts(head, Body::new(Full::new(message)))).await.into_parts();
         let whole = body.collect().await?;
         let trailers = whole.trailers().cloned().map(Ok);
         let bytes = whole.to_bytes();
-        let delay = self.0.lock().unwrap()(bytes.len());
-        sleep(delay.ok_or("connection reset")?).await;
-        let body = http_body_util::Full::new(bytes).with_trailers(std::future::ready(trailers));
+        let fate @ (Fate::Arrives(delay) | Fate::Reset(delay)) =
+            self.0.lock().unwrap()(List { bytes: bytes.len(), is_shared });
+        sleep(delay).await;
+        if matches!(fate, Fate::Reset(_)) {
+            return Err("connection reset".into());
+        }
+        let body = Full::new(bytes).with_trailers(std::future::ready(trailers));
         Ok(http::Response::from_parts(head, Body::new(body)))
     }
 }
@@ -112,7 +140,7 @@ async fn waiters_before_many_keys_hold_on_a_narrow_link() -> TestResult {
         let (ours, link) = ListLink::session(&etcd, Duration::from_secs(ttl)).await?;
         let (held, tickets) = line_up(&ours, &etcd.session(LONG).await?, waiters).await?;
         fill(etcd.client().await?, "name", behind).await?;
-        link.delay(move |size| Some(Duration::from_secs_f64(size as f64 / bytes_per_second)));
+        link.delay(move |list| Fate::Arrives(Duration::from_secs_f64(list.bytes as f64 / bytes_per_second)));
         all_hold(held, tickets, TTL * 3).await?;
     }
     Ok(())
@@ -181,11 +209,21 @@ impl Callers {
 /// The session believes that most keys of the queue are its own, and only a list that does not arrive would correct it.
 #[tokio::test(start_paused = true)]
 async fn timed_calls_behind_a_sudden_crowd_hear_that_the_lock_is_not_free() -> TestResult {
+    behind_a_sudden_crowd(Fate::Arrives(TOO_LATE)).await
+}
+
+/// That is why a list counts although it has failed quickly.
+#[tokio::test(start_paused = true)]
+async fn timed_calls_hear_that_the_lock_is_not_free_if_each_large_reply_is_reset_at_once() -> TestResult {
+    behind_a_sudden_crowd(Fate::Reset(Duration::ZERO)).await
+}
+
+async fn behind_a_sudden_crowd(large_reply: Fate) -> TestResult {
     let etcd = FakeEtcd::new();
     let (ours, link) = ListLink::session(&etcd, TTL).await?;
     let _held = etcd.session(LONG).await?.mutex("name").lock().await?;
     etcd.latency(Duration::from_millis(1));
-    link.block_above(100_000);
+    link.delay(move |list| if list.bytes > 100_000 { large_reply } else { PROMPT });
     let callers = Callers::start(&ours, "name", Duration::from_millis(40), Duration::from_secs(4), Duration::ZERO);
     callers.during(Duration::from_secs(5)).await;
     fill(etcd.client().await?, "name", 4_000).await?;
@@ -213,17 +251,103 @@ async fn an_overloaded_name_is_granted_again_after_one_lost_list() -> TestResult
     sleep(PERIOD * 3 / 2).await;
     let before = holds().await;
 
-    let mut has_lost = false;
-    link.delay(move |size| {
-        let loses = !has_lost && size > 30_000;
-        has_lost |= loses;
-        (!loses).then_some(Duration::ZERO)
-    });
+    // The list is slow, and its hedge fails, too.
+    let mut fates = [Fate::Reset(Duration::from_millis(400)), Fate::Reset(Duration::ZERO)].into_iter();
+    link.delay(move |list| if list.bytes > 30_000 { fates.next().unwrap_or(PROMPT) } else { PROMPT });
     sleep(PERIOD).await;
     let meanwhile = holds().await;
     sleep(PERIOD * 3 / 2).await;
     let after = holds().await;
     assert!(meanwhile < before / 2 && after > before / 2, "{before}, {meanwhile} and {after} holds");
+    Ok(())
+}
+
+/// A first break makes the waiters share a list, and the connection is closed again while that is on its way.
+#[tokio::test(start_paused = true)]
+async fn a_closed_connection_costs_a_busy_name_few_reads() -> TestResult {
+    const LIMIT: Duration = Duration::from_secs(1);
+    let etcd = FakeEtcd::new();
+    let (ours, link) = ListLink::session(&etcd, TTL).await?;
+    etcd.latency(Duration::from_millis(10));
+    let callers = Callers::start(&ours, "name", LIMIT / 150, LIMIT, Duration::from_millis(1));
+    let mut cuts = 0;
+    while cuts < 12 {
+        // For each list, whether it was a shared one.
+        let lists = Arc::<Mutex<Vec<bool>>>::default();
+        let (seen, closed) = (lists.clone(), etcd.clone());
+        link.delay(move |list| {
+            let mut seen = seen.lock().unwrap();
+            let is_cut = list.is_shared && !seen.contains(&true);
+            seen.push(list.is_shared);
+            if is_cut {
+                closed.restart();
+                return Fate::Reset(Duration::ZERO);
+            }
+            PROMPT
+        });
+        etcd.restart();
+        let outcomes = callers.during(LIMIT * 2).await;
+        assert!(outcomes.len() > 200 && outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+        // The reads between the list that was cut and the next shared one, if the waiters have needed any.
+        if let Some(between) = lists.lock().unwrap().split(|is_shared| *is_shared).nth(1) {
+            assert!(between.len() < 32, "{} reads", between.len());
+            cuts += 1;
+        }
+    }
+    Ok(())
+}
+
+/// The short queue of the patient tasks needs no shared list, whose answer would end the pause.
+#[tokio::test(start_paused = true)]
+async fn outages_of_the_past_cost_later_calls_nothing() -> TestResult {
+    const LIMIT: Duration = Duration::from_secs(3);
+    const LONG_WORK: Duration = Duration::from_millis(160);
+    const SHORT_WORK: Duration = Duration::from_millis(5);
+    let etcd = FakeEtcd::new();
+    let sessions = [etcd.session(TTL).await?, etcd.session(TTL).await?];
+    etcd.latency(Duration::from_millis(20));
+    let semaphores = sessions.each_ref().map(|session| session.semaphore("name", 16));
+    let mut patient = JoinSet::new();
+    for task in 0..24 {
+        let semaphore = semaphores[task % 2].clone();
+        patient.spawn(async move { while semaphore.with(async |_| sleep(LONG_WORK).await).await.is_ok() {} });
+    }
+    for _ in 0..4 {
+        sleep(Duration::from_secs(10)).await;
+        etcd.kill();
+        sleep(Duration::from_millis(200)).await;
+        etcd.restart();
+    }
+    sleep(Duration::from_secs(2)).await;
+
+    let mut timed = JoinSet::new();
+    for (calls, per_second) in [(288, 240), (350, 70)] {
+        for call in 0..calls {
+            let semaphore = semaphores[call % 2].clone();
+            timed.spawn(async move { semaphore.try_with_for(LIMIT, async |_| sleep(SHORT_WORK).await).await });
+            sleep(Duration::from_secs(1) / per_second).await;
+        }
+    }
+    assert_eq!(timed.join_all().await.iter().filter(|outcome| outcome.is_err()).count(), 0);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_says_for_how_many_reads_a_queue_asks_for_less() -> TestResult {
+    for (fate, reads) in [(Fate::Reset(Duration::ZERO), 1), (Fate::Arrives(TOO_LATE), 64)] {
+        let (log, _listening) = Log::of_target("tenure::session::driver");
+        let etcd = FakeEtcd::new();
+        let (ours, link) = ListLink::session(&etcd, TTL).await?;
+        let (held, tickets) = line_up(&ours, &etcd.session(LONG).await?, 7).await?;
+        fill(etcd.client().await?, "name", 100).await?;
+        link.delay(move |list| if list.is_shared { fate } else { PROMPT });
+        all_hold(held, tickets, TTL * 3).await?;
+        let written = log.written();
+        let mut lines = written.lines().filter(|line| line.contains("a queue asks for less"));
+        let first = lines.next().ok_or("there is no line")?;
+        assert!(first.contains("DEBUG") && first.ends_with(&format!(r#"name="name" reads={reads}"#)), "{first}");
+        assert!(lines.all(|line| !line.ends_with(&format!("reads={reads}"))), "each pause has one line: {written}");
+    }
     Ok(())
 }
 

@@ -75,6 +75,20 @@ fn after_a_shared_list_without_an_answer_the_first_waiter_lists_as_a_lone_one() 
     }
 }
 
+/// Without a retry token there is no hedge, as on the built-in connection, and the ticks of the list stop at six.
+#[test]
+fn only_a_slow_list_begins_a_long_pause() {
+    for (ticks, is_slow) in [(5, false), (50, true)] {
+        let mut world = queued(Plan::calm(&[Rule::MUTEX; 4], 2));
+        play(&mut world, &[Break(1), Mend(1), Spend(1)]);
+        play(&mut world, &vec![Tick(1); ticks]);
+        play(&mut world, &[Fail(0, Failure::Again), Refill(1)]);
+        world.calm_down();
+        play(&mut world, &[Break(1), Mend(1)]);
+        assert_eq!(shares_list(&world), !is_slow, "after {ticks} ticks");
+    }
+}
+
 /// One member may hang. A shorter hedge would prove less, and each next waiter would have to list again.
 #[test]
 fn a_shared_list_whose_hedge_is_answered_has_not_failed() {

@@ -16,8 +16,12 @@ use crate::name::{Key, Revision};
 
 impl Queue {
     pub(super) fn read_answered(&mut self, context: &mut Context, request: &Request, reply: Reply) {
-        self.waits.read = None;
-        self.waits.shared_list = self.waits.shared_list.after(&request.op, &reply);
+        let read = self.waits.read.take().expect("the queue has one read at a time");
+        let before = self.waits.shared_list;
+        self.waits.shared_list = before.after(&request.op, &reply, read.ticks);
+        if let (None, Some(reads)) = (before.pause(), self.waits.shared_list.pause()) {
+            context.outputs.push(Output::AsksForLess(self.name.clone(), reads));
+        }
         if matches!(reply, Reply::Listed(_)) {
             self.waits.failing_reads.forgive(context.last_id);
         }
@@ -199,7 +203,7 @@ impl Queue {
 
     pub(in crate::engine) fn interrupted(&mut self, context: &mut Context) {
         // The length proves nothing. It keeps the waiters of a long queue from listing all keys at the same moment. A
-        // list that is given up here was not slow, and casts no doubt on it.
+        // list that is given up here casts no doubt on it.
         let Facts { length, length_is_doubted, .. } = self.facts;
         while let Some(&id) = self.requests.keys().next_back() {
             self.conclude(context, id, Reply::Failed(Failure::Unknown));

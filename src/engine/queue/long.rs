@@ -43,7 +43,7 @@ impl Queue {
     pub(super) fn may_share_list(&self) -> bool {
         match self.waits.shared_list {
             SharedList::Answered => true,
-            SharedList::Failed { left, .. } => left == 0 && !self.facts.length_is_doubted,
+            failed @ SharedList::Failed { .. } => !failed.asks_for_less() && !self.facts.length_is_doubted,
         }
     }
 

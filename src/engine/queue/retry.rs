@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use super::{Context, PendingRead, Queue, Sent};
 use crate::engine::latency::Distance;
-use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId};
+use crate::engine::messages::{Op, Output, PlaceId, Request, RequestId, TICKS_OF_SLOW_READ};
 use crate::engine::retry_tokens::RetryKind;
 
 /// A read without an answer is sent again after so many [ticks](crate::engine::messages::TICK_INTERVAL): after 0.3,
 /// 0.6, 1.2 and 2.4 s.
-const TICKS_UNTIL_HEDGE: [u32; 4] = [6, 12, 24, 48];
+const TICKS_UNTIL_HEDGE: [u32; 4] = [TICKS_OF_SLOW_READ, 12, 24, 48];
 
 impl Queue {
     pub(in crate::engine) fn hurry(&mut self, context: &mut Context, id: PlaceId, distance: Distance) {

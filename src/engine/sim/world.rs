@@ -300,7 +300,7 @@ impl World {
             Output::Ask(key, created, seal) => session.asked.push((key, created, seal)),
             Output::Unask(key) => session.asked.retain(|(asked, ..)| *asked != key),
             Output::Tell(id, event) => self.on_place_event(s, id, &event),
-            Output::EndLease(_) => {}
+            Output::AsksForLess(..) | Output::EndLease(_) => {}
         }
     }
 
