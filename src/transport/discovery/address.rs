@@ -66,7 +66,7 @@ fn flaw(endpoint: &str) -> Option<&'static str> {
     let end = authority(rest).rsplit(['@', ']']).next().unwrap_or_default();
     Some(if endpoint.contains(char::is_whitespace) || endpoint.contains(';') {
         "separate endpoints by commas"
-    } else if !matches!(scheme, "" | "http://" | "https://") {
+    } else if !matches!(scheme, "" | "http://" | "https://") || has_scheme_with_one_slash(endpoint) {
         "the scheme must be `http://` or `https://`"
     } else if format!("http://{rest}").parse::<Uri>().is_err() {
         "write HOST:PORT, or [ADDRESS]:PORT for IPv6"
@@ -75,6 +75,12 @@ fn flaw(endpoint: &str) -> Option<&'static str> {
     } else {
         return None;
     })
+}
+
+/// `etcdctl` takes `unix:/run/etcd.sock` for a socket. As an address, it would be the host `unix` without a port.
+fn has_scheme_with_one_slash(endpoint: &str) -> bool {
+    let Some((name, rest)) = endpoint.split_once(":/") else { return false };
+    !rest.starts_with('/') && matches!(&*name.to_ascii_lowercase(), "unix" | "unixs" | "http" | "https")
 }
 
 /// The scheme with its `://`, which may be missing, and the rest.
@@ -111,6 +117,9 @@ mod tests {
             ("a:1;b:2", "commas"),
             ("tcp://a:1", "scheme"),
             ("unix:///run/etcd", "scheme"),
+            ("unix:/run/etcd.sock", "scheme"),
+            ("UNIXS:/run/etcd.sock", "scheme"),
+            ("https:/a:1", "scheme"),
             ("http://", "HOST:PORT"),
             ("::1:2379", "IPv6"),
             ("a:237900", "port must"),
@@ -118,6 +127,13 @@ mod tests {
         ] {
             let said = check(&[endpoint.to_owned()]).unwrap_err();
             assert!(said.starts_with(&format!("{endpoint:?}: ")) && said.contains(says), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_host_may_have_the_name_of_a_scheme() {
+        for endpoint in ["unix:2379", "unix:2379/", "http://unix:2379", "http:2379"] {
+            assert_eq!(flaw(endpoint), None, "{endpoint}");
         }
     }
 
