@@ -70,6 +70,11 @@ impl<'a> Times<'a> {
         Ok(Self::At { passed: VecDeque::new(), window: window_from(later.next(), &mut later)?, later })
     }
 
+    /// Returns whether no time is left. One that has passed counts until it is [skipped](Self::skip_ended).
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self, Self::At { window: None, .. })
+    }
+
     /// Returns the same times for a task of its own. Of a list, these are the present slot and the next two.
     pub(super) fn outlook(&mut self) -> Times<'static> {
         match self {

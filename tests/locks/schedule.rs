@@ -193,6 +193,19 @@ async fn bad_input_and_a_closed_session_are_errors_at_once() -> TestResult {
     Ok(())
 }
 
+/// A cron expression for 30 February has no time. A list whose times have passed is no mistake.
+#[tokio::test(start_paused = true)]
+async fn a_schedule_without_any_time_ends_with_a_warning() -> TestResult {
+    let job = report(&FakeEtcd::new()).await?;
+    for (times, warns) in [(vec![], true), (vec![UNIX_EPOCH], false)] {
+        let work = async |_| Ok::<_, Error>(());
+        let log = logged(async { job.claim_at(times)?.run(CancellationToken::new(), work).await }).await?;
+        assert_eq!(log.contains("WARN"), warns, "{log}");
+        assert_eq!(log.contains(r#"a schedule has no times name="report""#), warns, "{log}");
+    }
+    Ok(())
+}
+
 /// A schedule that waits wakes up at the end of each slot, to report it.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_schedule_keeps_its_place_while_slots_pass() -> TestResult {
