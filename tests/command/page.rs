@@ -561,6 +561,41 @@ async fn a_finding_whose_words_change_keeps_its_line() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a browser"]
+async fn names_and_identities_keep_their_spaces() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        for job in ["a  job", "a job"] {
+            soon("it ends", tenure(world, &["once", "--keep=7d", job, "monday", "--", "false"]).output()).await?;
+        }
+        let holder = world.builder().identity("a  holder").open().await?;
+        let _held = holder.mutex("name").lock().await?;
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        browser.sees(&shows("Needs attention (2)"), json!(true)).await;
+        // Unlike `textContent`, this is the text as it is drawn.
+        let findings = "return [...document.querySelectorAll('#attention li a')].map(link => link.innerText).sort()";
+        for width in [320, 1024, 1280] {
+            set_width(&browser, width).await?;
+            assert_eq!(browser.run(findings).await, json!(["a  job", "a job"]), "{width} px");
+            assert_eq!(browser.run(&shows("a  holder")).await, true, "{width} px");
+        }
+        holder.close().await?;
+        crate::fleet::forget_all(world).await
+    })
+    .await?;
+    browser.close().await
+}
+
+async fn set_width(browser: &Browser, width: u32) -> TestResult {
+    let size = json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
+    let size = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
+    browser.call("POST", "/goog/cdp/execute", &size).await?;
+    browser.sees("return innerWidth", json!(width)).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
 async fn long_names_can_be_told_apart() -> TestResult {
     let Some(browser) = Browser::start().await? else { return Ok(()) };
     on_etcd(async |world| {
@@ -576,10 +611,7 @@ async fn long_names_can_be_told_apart() -> TestResult {
         let links = "const links = [...document.querySelectorAll('#overview td a')];";
         let are_cut = format!("{links} return links.map(link => link.scrollHeight > link.clientHeight)");
         for width in [320, 1280, 1024] {
-            let size = json!({ "width": width, "height": 700, "deviceScaleFactor": 1, "mobile": false });
-            let size = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });
-            browser.call("POST", "/goog/cdp/execute", &size).await?;
-            browser.sees("return innerWidth", json!(width)).await;
+            set_width(&browser, width).await?;
             assert_eq!(browser.run(&are_cut).await, json!([false, false, true]), "{width} px");
         }
         assert_eq!(browser.run(&format!("{links} return links[2].closest('[title]')?.title")).await, names[2]);
