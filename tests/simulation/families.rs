@@ -1071,9 +1071,9 @@ fn comeback() {
     simulate(|plan| {
         comes_back(plan.any_size(), 10);
         let freezes = plan.events.iter().any(|event| event.fault == Frozen);
-        if freezes && plan.service.route == Route::Balancer {
-            plan.with_bad_luck(Comeback, 90_000);
-        }
+        let most = if freezes && plan.service.route == Route::Balancer { 90_000 } else { plan.bounds[&Comeback] };
+        // The share is one of all plans.
+        plan.with_bad_luck_in(Unlucky::Hundredth, Comeback, most);
     });
 }
 
