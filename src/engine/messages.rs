@@ -153,6 +153,8 @@ pub(crate) enum PlaceEvent {
     Behind,
     /// It waits for the key with this create revision, which may have no lease.
     Stray(Key, Revision),
+    /// The lock was free at the very revision that has created its key. `Granted` follows.
+    FoundFree,
     /// It holds. If it had to wait, this names what has ended the wait.
     Granted(Option<Cause>),
     /// Its key was not seen since the watch stream was interrupted. `Granted` or `Ended` follows.

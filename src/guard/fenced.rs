@@ -1,8 +1,10 @@
 //! Transactions that etcd applies only while one or several locks are held.
 
 use super::Guard;
+use crate::client::kv::Kv;
 use crate::engine::prefix_of;
 use crate::error::{Error, Result};
+use crate::name::Revision;
 use etcd_client::proto::{PbTxnOpRequest, PbTxnRequest};
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tonic::Code;
@@ -18,6 +20,19 @@ pub(crate) async fn verify(guards: &[Guard]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the revision of a read that shows the hold.
+pub(super) async fn present_revision(guard: &Guard) -> Result<Revision> {
+    let key = guard.key_without_effect();
+    let read = |mut kv: Kv| async move { kv.get(key, Some(GetOptions::new().with_keys_only())).await };
+    let found = guard.session.core().read(read).await?;
+    if !is_held(guard, found.kvs().first()) {
+        return Err(guard.why_gone().await.into());
+    }
+    let header =
+        found.header().ok_or_else(|| Error::from_message(Code::Unknown, "the reply to a read is incomplete"))?;
+    Ok(header.revision())
 }
 
 /// Commits the user's transaction, if all these locks are held. Does not ask etcd if one of them was released.

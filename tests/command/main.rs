@@ -17,6 +17,7 @@ mod guide;
 mod jobs;
 mod kine;
 mod late_helper;
+mod lock_revision;
 mod log_recipe;
 mod long_names;
 mod messages;

@@ -205,6 +205,15 @@ impl Mesh {
             });
     }
 
+    /// Answers the reads of this single key, and passes everything else on.
+    pub(crate) fn answer_reads_of(&self, key: &str, says: Says) {
+        let key = key.as_bytes().to_vec();
+        *self.sidecar.plan.lock().expect("no plan panics") = Box::new(move |request| {
+            let read: &PbRangeRequest = request.extensions().get()?;
+            (read.key == key && read.range_end.is_empty()).then_some((says, Fate::Dropped))
+        });
+    }
+
     /// Lets some kinds of request fail from now on, also on the streams that are open.
     pub(crate) fn suffer(&self, sickness: Sickness) {
         self.sidecar.sickness.send_replace(sickness);
@@ -324,6 +333,7 @@ async fn inspect(sidecar: &Sidecar, request: Request) -> (Request, Option<Reques
             .any(|op| !matches!(op.request, Some(PbTxnOpRequest::RequestRange(_))));
     } else if head.uri.path() == RANGE && !message.is_empty() {
         let read = PbRangeRequest::decode(message).unwrap_or_default();
+        head.extensions.insert(read.clone());
         sidecar.reads.lock().expect("nobody panics").push((read, Instant::now()));
     }
     (Request::from_parts(head, body.into()), Some(if writes { Requests::Writes } else { Requests::Reads }))

@@ -170,6 +170,9 @@ impl Queue {
         let shows_room = |listing: &Listing| listing.cut.is_none() && self.has_room(id, &listing.keys, created);
         if listing.as_ref().is_some_and(shows_room) {
             self.advance(id, Stage::Holds);
+            if created == at {
+                context.tell(id, PlaceEvent::FoundFree);
+            }
             context.tell(id, PlaceEvent::Granted(None));
         } else if tries.is_some() {
             self.turn_away(context, id, listing.as_ref().map_or(&[], |listing| &listing.keys));

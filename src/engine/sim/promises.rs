@@ -77,6 +77,7 @@ impl World {
                 let may_be_void = self.was_taken(place) || self.ledger.denied.contains(&s);
                 assert!(self.stands(place) || may_be_void, "task {} holds on without a key", place.task);
             }
+            PlaceEvent::FoundFree => self.check_found_free(place),
             PlaceEvent::HandedOver => assert!(place.is_granted, "task {} proves a release without a hold", place.task),
             PlaceEvent::Ended(end) => self.check_reason(s, id, place, end),
             PlaceEvent::Left(deletion) => {
@@ -129,6 +130,13 @@ impl World {
         let can_know = is_revoked && !self.plan.is_direct && self.tasks[t].lock_request.rule.kind != Kind::Read;
         assert!(!can_know || self.has_room(place, &before, went_with_it), "task {t} holds by the end of its lease");
         self.ledger.tally.void += 1;
+    }
+
+    /// The command then takes the token for a revision at which the lock was held.
+    fn check_found_free(&self, place: &Heard) {
+        let created = place.created.expect("it was told its token");
+        let was_free = self.has_room(place, &self.etcd.store.past(created), |record| record.created < created);
+        assert!(was_free || self.ledger.tally.rewinds > 0, "task {} has not found the lock free", place.task);
     }
 
     /// Promise 5.

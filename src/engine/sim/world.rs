@@ -332,6 +332,7 @@ impl World {
             PlaceEvent::Queued
             | PlaceEvent::MetStray
             | PlaceEvent::Stray(..)
+            | PlaceEvent::FoundFree
             | PlaceEvent::Error(_)
             | PlaceEvent::Left(_) => {}
         }

@@ -65,6 +65,8 @@ pub(crate) struct Status {
     pub(crate) setbacks: Option<Box<Setbacks>>,
     pub(crate) ahead: Option<u32>,
     pub(crate) has_met_stray: bool,
+    /// The lock was free at the create revision of its key.
+    pub(crate) has_found_free: bool,
     pub(crate) cause: Option<Cause>,
     /// For direct hand-over: the secret of its key.
     pub(crate) sealed: Option<Box<SealedKey>>,
@@ -111,6 +113,7 @@ impl Status {
             PlaceEvent::MetStray => self.has_met_stray = true,
             PlaceEvent::Behind => self.progress = self.progress.max(Progress::Behind),
             PlaceEvent::Stray(key, created) => self.setbacks_mut().stray = Some((key, created)),
+            PlaceEvent::FoundFree => self.has_found_free = true,
             PlaceEvent::Granted(cause) => {
                 self.progress = Progress::Granted;
                 self.cause = self.cause.or(cause);

@@ -37,6 +37,7 @@ const LAST_SUCCESS_RETENTION: Duration = Duration::from_hours(400 * 24);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
     let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;
+    let is_plain = !shared && permits.is_none() && direct.is_none();
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         if let Some(count) = number {
             let pool = session.numbers(&name, count);
@@ -70,7 +71,7 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
                 None => mutex.lock().await?,
             }
         };
-        Ok(Waited::Held(Hold::Lock(guard)))
+        Ok(Waited::Held(if is_plain { Hold::PlainLock(guard) } else { Hold::Lock(guard) }))
     };
 
     keep(common, &options, direct, Wanted { numbers: number, ..Wanted::new(&name, timeout) }, acquire, output).await

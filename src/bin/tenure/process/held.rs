@@ -9,6 +9,9 @@ use tenure::{Election, Guard, Health, Leadership, Loss, Number, Result, Session,
 /// A lock, a leadership, a number, or the right to run a slot of a job.
 #[derive(Debug)]
 pub(crate) enum Hold {
+    /// An exclusive lock without `--direct`, as `etcdctl lock` takes it.
+    PlainLock(Guard),
+    /// Any other lock.
     Lock(Guard),
     Leadership(Leadership),
     /// A leadership that heeds the priorities of the candidates.
@@ -31,6 +34,12 @@ impl Hold {
         self.key_without_effect()
     }
 
+    /// Returns the value of `ETCD_LOCK_REV`, if `etcdctl lock` has one for such a hold. It may cost a read.
+    pub(crate) async fn etcdctl_revision(&self) -> Result<Option<i64>> {
+        let Self::PlainLock(guard) = self else { return Ok(None) };
+        guard.revision_of_grant().await.map(Some)
+    }
+
     /// Waits while renewals fail, because a command would have to end at once. Fails if the hold has ended.
     pub(crate) async fn safe(&self, session: &Session) -> Result<(), Loss> {
         let health = session.health();
@@ -51,7 +60,7 @@ impl Hold {
     pub(crate) async fn release(self) -> Result<()> {
         match self {
             Self::Slot(slot, _) => slot.done().await,
-            Self::Lock(guard) => guard.unlock().await,
+            Self::PlainLock(guard) | Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(term) => term.resign().await,
             Self::Ranked(term, election) => {
                 election.prepare_resignation(&term).await;
@@ -67,7 +76,7 @@ impl Deref for Hold {
 
     fn deref(&self) -> &Guard {
         match self {
-            Self::Lock(guard) => guard,
+            Self::PlainLock(guard) | Self::Lock(guard) => guard,
             Self::Leadership(term) | Self::Ranked(term, _) => term,
             Self::Number(number) => number,
             Self::Slot(slot, _) => slot,

@@ -6,7 +6,7 @@ use std::mem::DropGuard;
 use std::path::Path;
 use std::sync::Arc;
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use rustix::process::Signal;
 use tenure::{Error, Loss, Session};
 use tokio::sync::mpsc::unbounded_channel;
@@ -150,16 +150,25 @@ struct Prepared<'a> {
     descendants: Descendants,
     kill_helper: KillHelper,
     lease_dir: Option<&'a Path>,
+    etcdctl_revision: Option<i64>,
 }
 
-/// Starts the helper, so that the command never runs without a process that can kill it. That takes time, so the hold
-/// is checked again.
+/// Starts the helper, so that the command never runs without a process that can kill it, and meanwhile finds the value
+/// of `ETCD_LOCK_REV`. That takes time, so the hold is checked again.
 async fn prepare<'a>(session: &Session, hold: &Hold, lease_dir: Option<&'a Path>) -> Result<Prepared<'a>, Failure> {
     let descendants = Descendants::marked();
     let lock = lease_lock::take(lease_dir, hold.lease()).map_err(cannot_start("a process"))?;
-    let kill_helper = KillHelper::start(&descendants, lock).await.map_err(cannot_start("a process"))?;
-    hold.safe(session).await.map_err(|loss| Failure::of(hold.name(), &loss.into()))?;
-    Ok(Prepared { descendants, kill_helper, lease_dir })
+    let unstarted = format!("{}: the command has not started", hold.name());
+    let unread = |error| match error {
+        Error::Lost(_) => Failure::of(&unstarted, &error),
+        _ => Failure::of(&format!("{unstarted}: the read for ETCD_LOCK_REV has failed"), &error),
+    };
+    let (etcdctl_revision, kill_helper) = tokio::try_join!(
+        hold.etcdctl_revision().map_err(unread),
+        KillHelper::start(&descendants, lock).map_err(cannot_start("a process")),
+    )?;
+    hold.safe(session).await.map_err(|loss| Failure::of(&unstarted, &loss.into()))?;
+    Ok(Prepared { descendants, kill_helper, lease_dir, etcdctl_revision })
 }
 
 /// Starts the launcher, which becomes the command when the gate opens.
@@ -167,6 +176,7 @@ fn start<'a>(
     under: UnderHold<'a>,
     command: &[OsString],
     lease_dir: Option<&Path>,
+    etcdctl_revision: Option<i64>,
     descendants: Descendants,
 ) -> io::Result<(Job<'a>, Gate)> {
     let hold = under.hold;
@@ -178,15 +188,19 @@ fn start<'a>(
         ("TENURE_TOKEN", &token),
         ("TENURE_LEASE", &lease),
         ("ETCD_LOCK_KEY", hold.key()),
-        ("ETCD_LOCK_REV", &token),
     ];
     let own = match hold {
         Hold::Number(number) => Some(("TENURE_NUMBER", number.get().to_string())),
         Hold::Slot(slot, _) => Some(("TENURE_SLOT", slot.id().to_owned())),
-        Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
+        Hold::PlainLock(_) | Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
     let (gate, launchers_end) = Gate::new()?;
     let mut command = launcher::command(command, &descendants, Some(&launchers_end))?;
+    // Scripts from `etcdctl lock` fence with it. So it is exactly etcdctl's, or not set: not even by an outer lock.
+    match etcdctl_revision {
+        Some(revision) => command.env("ETCD_LOCK_REV", revision.to_string()),
+        None => command.env_remove("ETCD_LOCK_REV"),
+    };
     let _lock = lease_lock::inheritable(lease_dir, hold.lease())?;
     let job = Job::start(command.envs(env).envs(own), descendants, Some(under))?;
     Ok((job, gate))
@@ -211,13 +225,14 @@ async fn watch(
     session: &Session,
     hold: &Arc<Hold>,
     options: &HoldOptions,
-    Prepared { descendants, kill_helper, lease_dir }: Prepared<'_>,
+    Prepared { descendants, kill_helper, lease_dir, etcdctl_revision }: Prepared<'_>,
     on_end: impl Fn(),
     signals: &mut Signals,
     output: Output,
 ) -> Result<Outcome, Failure> {
     let under = UnderHold { hold, ttl: session.ttl(), kill_after: options.kill_after, is_quiet: options.quiet, output };
-    let (mut job, gate) = start(under, &options.command, lease_dir, descendants).map_err(cannot_start("a process"))?;
+    let (mut job, gate) =
+        start(under, &options.command, lease_dir, etcdctl_revision, descendants).map_err(cannot_start("a process"))?;
 
     // The watchdog has its own thread, so it meets the deadline even if this runtime stalls.
     let (escalations, mut done) = unbounded_channel();
