@@ -205,6 +205,7 @@ async fn the_command_does_not_start_if_the_read_fails() -> TestResult {
         on_etcd(async |world: &World| {
             let message = Successor::start(world, &[], Some(answer)).await?.ends_unstarted(world, code).await?;
             assert!(message.contains("name: the command has not started") && message.contains("ETCD_LOCK_REV"));
+            assert!(!message.contains("unknown"), "{message}");
             Ok(())
         })
         .await?;

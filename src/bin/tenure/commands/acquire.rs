@@ -37,7 +37,7 @@ const LAST_SUCCESS_RETENTION: Duration = Duration::from_hours(400 * 24);
 
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
     let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;
-    let is_plain = !shared && permits.is_none() && direct.is_none();
+    let is_plain = !shared && permits.is_none() && number.is_none() && direct.is_none();
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         if let Some(count) = number {
             let pool = session.numbers(&name, count);

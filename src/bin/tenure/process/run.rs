@@ -23,7 +23,7 @@ use super::signals::Signals;
 use super::under_hold::UnderHold;
 use super::watchdog::{Escalation, KILL_MARGIN, Watchdog, WatchdogConfig};
 use super::{launcher, lease_lock};
-use crate::failure::{Exit, Failure, LOST, OTHER};
+use crate::failure::{Exit, Failure, LOST, OTHER, UNREACHABLE};
 use crate::options::{HoldOptions, OnRevocation};
 use crate::output::{HoldEvent, Output};
 
@@ -161,6 +161,9 @@ async fn prepare<'a>(session: &Session, hold: &Hold, lease_dir: Option<&'a Path>
     let unstarted = format!("{}: the command has not started", hold.name());
     let unread = |error| match error {
         Error::Lost(_) => Failure::of(&unstarted, &error),
+        Error::Unknown => {
+            Failure::new(UNREACHABLE, format_args!("{unstarted}: etcd did not answer the read for ETCD_LOCK_REV"))
+        }
         _ => Failure::of(&format!("{unstarted}: the read for ETCD_LOCK_REV has failed"), &error),
     };
     let (etcdctl_revision, kill_helper) = tokio::try_join!(
