@@ -456,13 +456,17 @@ async fn a_registration_is_watched_again_once_its_key_may_be_read_again() -> Tes
         enable_auth(world).await?;
         let detour = world.detour()?;
         let options = tenure::connect_options().with_user("user", "user");
-        let builder = || SessionBuilder::connect_with(&detour.endpoint, options.clone()).ttl(Duration::from_secs(3));
+        // One TTL after the refusal, the session writes the key. If that were refused, too, it would drop the watch anyway.
+        let builder = || SessionBuilder::connect_with(&detour.endpoint, options.clone()).ttl(Duration::from_secs(10));
         let session = opened(builder).await?;
         let registration = session.register("ours/key", "").await?;
         equals("watches of this key and the session key", 2.0, async || world.watches().await).await;
         permit(world, PermissionType::Write, "ours/").await?;
+        let streams = async || world.metric("grpc_server_started_total", r#"grpc_method="Watch""#).await;
+        let before = streams().await;
         detour.link.reset().await;
-        // The session logs in again before it believes the refusal.
+        // The session believes the refusal only on a second stream, after a login.
+        until("a second stream", async || streams().await >= before + 2.0).await;
         world.settled_requests(1.0).await;
         permit(world, PermissionType::Readwrite, "ours/").await?;
         equals("watches in the end", 2.0, async || world.watches().await).await;
