@@ -358,9 +358,14 @@ async fn forward_unless_sick(sidecar: &Arc<Sidecar>, kind: Requests, request: Re
     if !matches!(kind, Requests::Watches | Requests::Renewals) {
         return forward(sidecar, request).await;
     }
-    let request = request.map(|body| while_well(body, kind, sickness.clone()));
+    // A request must not end with trailers: etcd would close the whole connection, so all kinds would fail.
+    let request = request.map(|body| without_trailers(while_well(body, kind, sickness.clone())));
     let response = forward(sidecar, request).await.map(|body| while_well(body, kind, sickness));
     if kind == Requests::Watches { response.map(|body| without_lost_events(body, sidecar.clone())) } else { response }
+}
+
+fn without_trailers(body: axum::body::Body) -> axum::body::Body {
+    axum::body::Body::from_stream(body.into_data_stream())
 }
 
 /// Passes the responses of a watch stream on, apart from those that the proxy swallows. A frame can end anywhere.
@@ -394,11 +399,13 @@ fn while_well(body: axum::body::Body, kind: Requests, sickness: watch::Receiver<
     let frames = stream::unfold(Some((body, sickness)), move |state| async move {
         let (mut body, mut sickness) = state?;
         let frame = tokio::select! {
-            frame = body.frame() => frame?,
+            // etcd may end the response when its request ends. The client has to get the error instead.
+            biased;
             true = sickness.wait_for(|sickness| sickness.shows(kind, Symptom::TimedOut)).map(|seen| seen.is_ok()) => {
                 let trailers = timed_out().into_http::<Body>().into_parts().0.headers;
                 return Some((Ok(Frame::trailers(trailers)), None));
             }
+            frame = body.frame() => frame?,
         };
         let _ = sickness.wait_for(|sickness| !sickness.shows(kind, Symptom::Silence)).await;
         Some((frame, Some((body, sickness))))
