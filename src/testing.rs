@@ -34,6 +34,10 @@ pub use self::error::{Error, Result};
 pub use self::etcd::Etcd;
 #[cfg(feature = "fake")]
 pub use self::fake::FakeEtcd;
+// For the other servers of this crate's tests. A second counter in the process would give out freed ports at once.
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub use self::port::Port;
 
 #[cfg(feature = "testing")]
 mod child;

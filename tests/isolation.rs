@@ -11,7 +11,7 @@ use std::time::Duration;
 use common::proxy::Mode;
 use common::{IfFree as _, LONG, TestResult, World, equals, on_etcd, soon};
 use tenure::etcd_client::ConnectOptions;
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, Port};
 use tenure::{Error, Health, Loss, Session, connect_options};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::RwLock;
@@ -283,7 +283,7 @@ async fn bad_endpoints_are_an_error_when_the_session_is_opened() -> TestResult {
             let Error::InvalidOption { option: "isolated", reason, .. } = &error else { panic!("{error:?}") };
             assert!(reason.contains(says), "{reason}");
         }
-        let closed = common::port::Port::reserve()?;
+        let closed = Port::reserve()?;
         let error = open(&[closed.address.to_string()]).await;
         assert_matches!(error, Error::Etcd { code: 14, .. });
 

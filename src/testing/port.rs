@@ -17,15 +17,17 @@ const PORT_COUNT: u16 = 20_000;
 
 /// A reserved port. No process can reserve it again until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Port {
-    pub(crate) address: SocketAddr,
+pub struct Port {
+    /// Where its server can listen.
+    pub address: SocketAddr,
     _reservation: UdpSocket,
 }
 
 impl Port {
     /// Reserves a port on which nobody listens. A process tries all other ports before it uses one again, because
     /// clients of the earlier server may still call there.
-    pub(crate) fn reserve() -> io::Result<Self> {
+    #[doc(hidden)]
+    pub fn reserve() -> io::Result<Self> {
         // Processes that start one after the other, as parallel tests do, begin well apart.
         static NEXT: LazyLock<AtomicU32> = LazyLock::new(|| AtomicU32::new(std::process::id().wrapping_mul(64)));
         for _ in 0..PORT_COUNT {

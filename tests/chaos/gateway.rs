@@ -6,10 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
+use tenure::testing::Port;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use crate::port::Port;
 use crate::tools;
 
 /// A gateway in front of an etcd. It ends when this is dropped.

@@ -42,8 +42,6 @@ mod long;
 #[path = "../common/mesh.rs"]
 mod mesh;
 mod numbers;
-#[path = "../../src/testing/port.rs"]
-mod port;
 #[path = "../common/proxy.rs"]
 mod proxy;
 mod requests;

@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tenure::Session;
+use tenure::testing::Port;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -90,7 +91,7 @@ impl Browser {
     pub(crate) async fn start() -> TestResult<Option<Self>> {
         let dir = tempfile::tempdir()?;
         let mut driver = Command::new("chromedriver");
-        let port = crate::common::port::Port::reserve()?;
+        let port = Port::reserve()?;
         driver.env("TMPDIR", dir.path()).arg(format!("--port={}", port.address.port()));
         driver.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0).kill_on_drop(true);
         let mut driver = match driver.spawn() {

@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use tenure::testing::Port;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -12,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use super::cli::code;
 use super::operations::{blocks, read};
 use crate::common::command::{Running, tenure};
-use crate::common::port::Port;
 use crate::common::web_proxy::{LISTEN, Program, WebProxy};
 use crate::common::{TestResult, World, equals, get, on_etcd, soon, until};
 

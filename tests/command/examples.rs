@@ -7,13 +7,12 @@ use std::sync::OnceLock;
 use std::{env, fs};
 
 use crate::common::command::Running;
-use crate::common::port::Port;
 use crate::common::tools::{self, TENURE};
 use crate::common::{LIMIT, TestResult, soon, until};
 use futures_util::{TryStreamExt as _, stream};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, Port};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;

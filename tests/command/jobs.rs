@@ -8,12 +8,12 @@ use super::fleet::{first_note, forget_all};
 use super::shown::{is_served, rows, serve};
 use crate::common::command::{Running, program, tenure};
 use crate::common::mesh::Mesh;
-use crate::common::port::Port;
 use crate::common::tools::TENURE;
 use crate::common::{TestResult, World, equals, get, on_etcd, today, until};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tenure::etcd_client::PutOptions;
+use tenure::testing::Port;
 use tokio_util::sync::CancellationToken;
 
 const HOUR: Duration = Duration::from_hours(1);

@@ -1,10 +1,10 @@
 //! The command has the crate's limit on names, and still lists longer ones that stand in etcd.
 
 use tenure::etcd_client::PutOptions;
+use tenure::testing::Port;
 
 use super::cli::{code, output};
 use super::shown::{is_served, rows, serve};
-use crate::common::port::Port;
 use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World};
 

@@ -7,11 +7,10 @@ use crate::cli::output;
 use crate::common::command::tenure;
 use crate::common::log::Log;
 use crate::common::mesh::{Mesh, Requests, Sickness, Symptom};
-use crate::common::port::Port;
 use crate::common::{TestResult, on_etcd, soon, until};
 use crate::permissions::with_role;
 use tenure::etcd_client::{self, Client, RoleRevokePermissionOptions};
-use tenure::testing::{Etcd, FakeEtcd};
+use tenure::testing::{Etcd, FakeEtcd, Port};
 use tenure::{Error, Session, SessionBuilder, Viewer};
 use tokio::time::sleep;
 

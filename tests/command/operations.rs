@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
 use crate::common::command::{Running, program, tenure};
-use crate::common::port::Port;
 use crate::common::tools::{self, TENURE};
 use crate::common::{LONG, TestResult, disable_auth, get, on_etcd, soon, until};
 use rustix::process::{Pid, Signal, kill_process};
+use tenure::testing::Port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::Child;

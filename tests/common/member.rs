@@ -4,8 +4,8 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 use tenure::etcd_client::{Client, ConnectOptions, MemberAddOptions};
+use tenure::testing::Port;
 
-use super::port::Port;
 use super::{TestResult, get, tools, until};
 
 /// A server of its own, which becomes a member.

@@ -9,8 +9,6 @@ pub(crate) mod grpc_proxy;
 pub(crate) mod log;
 pub(crate) mod member;
 pub(crate) mod mesh;
-#[path = "../../src/testing/port.rs"]
-pub(crate) mod port;
 pub(crate) mod proxy;
 pub(crate) mod rewind;
 pub(crate) mod secured;

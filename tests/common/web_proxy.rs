@@ -8,10 +8,10 @@ use std::{env, fs, io};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
+use tenure::testing::Port;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::port::Port;
 use super::{get, skip, until};
 
 /// The address in a configuration that stands for the proxy's own.

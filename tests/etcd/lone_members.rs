@@ -3,7 +3,7 @@
 use std::slice;
 
 use futures_util::future::join_all;
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, Port};
 use tenure::{Error, Session, SessionBuilder, connect_client, connect_options};
 
 use super::settings::tenure;
@@ -11,7 +11,6 @@ use crate::common::grpc_proxy::GrpcProxy;
 use crate::common::log::Log;
 use crate::common::member::lists_told;
 use crate::common::mesh::{ENVOY, Fate, LeaseTime, Mesh, TIME_TO_LIVE};
-use crate::common::port::Port;
 use crate::common::proxy::Mode;
 use crate::common::{LIMIT, LONG, TestResult, World, enable_auth, on, on_etcd, opened, soon, today, until};
 

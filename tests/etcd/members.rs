@@ -2,10 +2,10 @@
 //! or round a tunnel.
 
 use crate::common::member::Member;
-use crate::common::port::Port;
 use crate::common::proxy::{self, Link, Mode};
 use crate::common::{LONG, TestResult, get, soon, until};
 use tenure::etcd_client::MemberAddOptions;
+use tenure::testing::Port;
 use tenure::{Session, SessionBuilder, connect_client};
 use tokio_util::task::AbortOnDropHandle;
 

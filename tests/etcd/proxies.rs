@@ -6,14 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use crate::common::mesh::{ENVOY, Fate, Mesh};
-use crate::common::port::Port;
 use crate::common::proxy::{self, Link, Mode};
 use crate::common::web_proxy::Program::{self, Haproxy, Nginx};
 use crate::common::web_proxy::{GuideBlock, LISTEN, WebProxy};
 use crate::common::{LONG, TestResult, World, equals, get, soon, until};
 use futures_util::future::try_join_all;
 use tenure::etcd_client::{AlarmAction, AlarmType, Client, Txn, TxnOp};
-use tenure::testing::{Etcd, FakeEtcd};
+use tenure::testing::{Etcd, FakeEtcd, Port};
 use tenure::{Error, Session, SessionBuilder};
 use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt as _;

@@ -5,11 +5,11 @@ use std::fs;
 use super::secure::Secure;
 use super::settings::{outcome, tenure};
 use crate::common::log::Log;
-use crate::common::port::Port;
 use crate::common::{TestResult, World, on_etcd, soon};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use futures_util::future::try_join_all;
 use rcgen::KeyPair;
+use tenure::testing::Port;
 use tenure::{Session, Viewer};
 
 /// Each part of the passwords here contains this.

@@ -7,7 +7,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::settings;
-use crate::common::port::Port;
 use crate::common::tools::TENURE;
 use crate::common::web_proxy::{LISTEN, Program};
 use crate::common::{LIMIT, TestResult, get, soon, tools};
@@ -15,6 +14,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
 use tenure::etcd_client::{Certificate, Identity, TlsOptions};
+use tenure::testing::Port;
 use tenure::{Error, Session, SessionBuilder};
 
 /// An authority that signs certificates.

@@ -11,6 +11,7 @@ use crate::common::{TestResult, World, on_etcd, soon};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use tenure::Session;
 use tenure::etcd_client::{Identity, TlsOptions};
+use tenure::testing::Port;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 
@@ -124,7 +125,7 @@ async fn certificates_and_keys_can_come_from_pipes() -> TestResult {
 
 #[tokio::test]
 async fn a_huge_file_is_refused_with_the_limit() -> TestResult {
-    let (closed, dir) = (crate::common::port::Port::reserve()?, tempfile::tempdir()?);
+    let (closed, dir) = (Port::reserve()?, tempfile::tempdir()?);
     fs::File::create(dir.path().join("huge"))?.set_len((16 << 20) + 1)?;
     for flags in
         [["--cacert", "huge", "--json"], ["--cert", "huge", "--key=huge"], ["--password-file", "huge", "--user=name"]]
@@ -138,7 +139,7 @@ async fn a_huge_file_is_refused_with_the_limit() -> TestResult {
 
 #[tokio::test]
 async fn a_signal_ends_the_wait_for_a_pipe() -> TestResult {
-    let (closed, dir) = (crate::common::port::Port::reserve()?, tempfile::tempdir()?);
+    let (closed, dir) = (Port::reserve()?, tempfile::tempdir()?);
     let commands =
         [&["lock", "name"][..], &["observe", "name"], &["serve", "--listen=127.0.0.1:0"], &["reap", "--follow", "."]];
     for args in commands {
@@ -157,7 +158,7 @@ async fn a_signal_ends_the_wait_for_a_pipe() -> TestResult {
 
 #[tokio::test]
 async fn a_candidate_that_stays_names_no_limit() -> TestResult {
-    let closed = crate::common::port::Port::reserve()?;
+    let closed = Port::reserve()?;
     let at = closed.address.to_string();
     let mut child = tenure(&at, &["elect", "--stay", "name", "value"]).kill_on_drop(true).spawn()?;
     let mut said = String::new();

@@ -9,8 +9,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::port::Port;
-use tenure::testing::{Error, Etcd};
+use tenure::testing::{Error, Etcd, Port};
+
+/// This `Port` shares no memory with the crate's, like that of another process.
+#[path = "../../src/testing/port.rs"]
+#[allow(unreachable_pub, reason = "the crate exports it")]
+mod foreign;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
@@ -206,12 +210,21 @@ async fn the_ports_of_a_dead_member_go_to_nobody_else() -> TestResult {
     let list = etcd.client().await?.member_list().await?;
     let urls = [list.members()[0].client_urls(), list.members()[0].peer_urls()].concat();
     etcd.kill(0)?;
-    // Once through the whole range. This `Port` shares no memory with the crate's, like that of another process.
+    // Once through the whole range.
     for _ in 0..20_000 {
-        let url = format!("http://{}", Port::reserve()?.address);
+        let url = format!("http://{}", foreign::Port::reserve()?.address);
         assert!(!urls.contains(&url), "{url} is given out again");
     }
     Ok(etcd.restart(0).await?)
+}
+
+/// A session may still call there, and would follow the new etcd.
+#[tokio::test]
+async fn a_new_etcd_does_not_get_a_port_that_a_test_has_just_given_up() -> TestResult {
+    let given_up = Port::reserve()?.address.to_string();
+    let etcd = Etcd::start().await?;
+    assert_ne!(etcd.endpoints()[0], given_up);
+    Ok(())
 }
 
 /// A port that another program took in between is no reason to fail, ...

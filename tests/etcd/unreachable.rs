@@ -5,9 +5,9 @@ use std::error::Error as _;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use crate::common::port::Port;
 use crate::common::tools::{self, TENURE};
 use crate::common::{TestResult, World, on_etcd, soon};
+use tenure::testing::Port;
 use tenure::{Error, Session, SessionBuilder, etcd_client};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinSet;

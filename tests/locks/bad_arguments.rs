@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::common::log::Log;
 use crate::common::{LONG, TestResult, World, on_etcd, soon};
 use tenure::etcd_client::Client;
+use tenure::testing::Port;
 use tenure::{Error, Session};
 
 #[tokio::test]
@@ -113,7 +114,7 @@ async fn the_longest_ttl_works() -> TestResult {
 /// A typo in an address must not look like a long wait.
 #[tokio::test]
 async fn without_an_etcd_the_error_comes_within_the_time_limit() -> TestResult {
-    let port = crate::common::port::Port::reserve()?;
+    let port = Port::reserve()?;
     let nobody = port.address.to_string();
     let begun = Instant::now();
     let error = soon("an answer", Session::connect([nobody])).await.unwrap_err();

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use crate::common::command::tenure;
-use crate::common::port::Port;
 use crate::common::proxy::{self, Link};
 use crate::common::{TestResult, World, enable_auth};
 use futures_util::future::join_all;
 use futures_util::poll;
+use tenure::testing::Port;
 use tenure::{Error, Session, SessionBuilder, connect_options};
 use tokio::time::{sleep, sleep_until};
 use tokio_util::task::AbortOnDropHandle;

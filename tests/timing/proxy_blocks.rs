@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use tenure::etcd_client::Client;
-use tenure::testing::Etcd;
+use tenure::testing::{Etcd, Port};
 use tenure::{Guard, Session, SessionBuilder};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
-use crate::common::port::Port;
 use crate::common::proxy::{self, Link};
 use crate::common::web_proxy::{GuideBlock, Program, WebProxy};
 use crate::common::{TestResult, opened, soon, until};
