@@ -76,6 +76,12 @@ impl Member {
         options: MemberAddOptions,
     ) -> TestResult<Self> {
         let peer = format!("http://{}", ports.for_peers.address);
+        // A member of etcd 3.4 exits if it joins earlier.
+        for other in others {
+            let is_decided = |version: String| version.contains(r#""etcdcluster":"3."#);
+            until("the cluster has a version", async || get(&other.address, "/version").await.is_ok_and(is_decided))
+                .await;
+        }
         // Before it has two members that know each other, etcd may call the cluster unhealthy.
         until("the member is added", async || {
             client.clone().member_add([peer.as_str()], Some(options.clone())).await.is_ok()
