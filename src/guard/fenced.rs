@@ -1,11 +1,9 @@
 //! Transactions that etcd applies only while one or several locks are held.
 
-use super::Guard;
+use super::{Guard, harm};
 use crate::client::kv::Kv;
-use crate::engine::prefix_of;
 use crate::error::{Error, Result};
 use crate::name::Revision;
-use etcd_client::proto::{PbTxnOpRequest, PbTxnRequest};
 use etcd_client::{GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tonic::Code;
 
@@ -37,7 +35,7 @@ pub(super) async fn present_revision(guard: &Guard) -> Result<Revision> {
 
 /// Commits the user's transaction, if all these locks are held. Does not ask etcd if one of them was released.
 pub(crate) async fn txn(guards: &[Guard], txn: Txn) -> Result<TxnResponse> {
-    refuse_puts_into_queues(guards, &txn.clone().into())?;
+    harm::refuse(guards, &txn.clone().into())?;
     let mut begun = Vec::with_capacity(guards.len());
     for guard in guards {
         let may_write = guard.hold.begin_write();
@@ -61,40 +59,6 @@ fn end_writes(guards: &[&Guard]) {
     for guard in guards {
         guard.hold.end_write();
     }
-}
-
-/// Fails for a put, in any branch, that would block a queue in which the session holds.
-fn refuse_puts_into_queues(guards: &[Guard], txn: &PbTxnRequest) -> Result<()> {
-    for operation in txn.success.iter().chain(&txn.failure) {
-        match &operation.request {
-            Some(PbTxnOpRequest::RequestTxn(nested)) => refuse_puts_into_queues(guards, nested)?,
-            Some(PbTxnOpRequest::RequestPut(put)) if lies_in_held_queue(guards, &put.key) => {
-                // A put to the key of a hold adds nothing to its queue, unless it takes the key off its lease.
-                let has_lease = put.lease != 0 || put.ignore_lease;
-                if !(has_lease && is_key_of_place(guards, &put.key)) {
-                    let reason = format!(
-                        "the key {:?} lies directly below a lock, an election or a pool that this session holds, and \
-                         would block it: keep the data under another prefix",
-                        String::from_utf8_lossy(&put.key),
-                    );
-                    return Err(Error::InvalidOption { option: "txn", reason });
-                }
-            }
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// The session forgets a hold at its deadline, while etcd may still apply its transactions. So the `guards` count in any
-/// case.
-fn lies_in_held_queue(guards: &[Guard], key: &[u8]) -> bool {
-    let is_above = |guard: &Guard| guard.place().lock_request.name.prefix().as_bytes() == prefix_of(key);
-    guards.iter().any(is_above) || guards[0].session.core().holds_above(key)
-}
-
-fn is_key_of_place(guards: &[Guard], key: &[u8]) -> bool {
-    guards.iter().any(|guard| *guard.place().key == *key) || guards[0].session.core().has_created(key)
 }
 
 /// Adds the conditions to `txn`.

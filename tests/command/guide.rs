@@ -96,14 +96,19 @@ async fn the_client_of_a_session_logs_in_and_gives_up_waiting() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_holder_that_deletes_its_own_prefix_gets_lost() -> Result<()> {
+async fn a_holder_deletes_the_prefixes_further_down_and_not_its_own() -> Result<()> {
     use tenure::etcd_client::{DeleteOptions, Txn, TxnOp};
 
     let (_etcd, session) = start().await?;
     session.client().put("accounts/7/orders/1", "open", None).await?;
-    let delete = Txn::new().and_then([TxnOp::delete("accounts/7/", Some(DeleteOptions::new().with_prefix()))]);
-    let outcome = session.mutex("accounts/7").with(async |guard| guard.txn(delete).await).await;
-    assert_matches!(outcome, Err(Error::Lost(_)));
+    let mutex = session.mutex("accounts/7");
+    let delete = async |prefix: &str| {
+        let delete = Txn::new().and_then([TxnOp::delete(prefix, Some(DeleteOptions::new().with_prefix()))]);
+        mutex.with(async |guard| guard.txn(delete).await).await
+    };
+    assert_matches!(delete("accounts/7/").await?, Err(Error::InvalidOption { .. }));
+    assert_eq!(value(&session, "accounts/7/orders/1").await?, "open");
+    delete("accounts/7/orders/").await??;
     assert_eq!(value(&session, "accounts/7/orders/1").await?, "");
     Ok(())
 }

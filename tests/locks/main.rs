@@ -7,6 +7,7 @@ mod authentication;
 mod auto_traits;
 mod bad_arguments;
 mod cost;
+mod deletions;
 mod direct;
 mod etcdctl;
 mod exclusion;

@@ -116,6 +116,12 @@ impl RunningEngine {
         self.engine.tick();
     }
 
+    /// Returns whether the caller of `place` has just given up, and nobody has taken it over.
+    pub(super) fn is_given_up(&self, place: &PlaceView) -> bool {
+        let of_name = self.given_up.get(place.lock_request.name.as_str());
+        of_name.into_iter().flatten().any(|given_up| given_up.place.id == place.id)
+    }
+
     /// Releases the places that nobody has taken over.
     pub(super) fn release_given_up(&mut self) {
         for GivenUp { place, .. } in take(&mut self.given_up).into_values().flatten() {

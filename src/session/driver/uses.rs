@@ -9,14 +9,16 @@
 //! | `NameUses` | that the session campaigns or leads, also between the terms of a `run` | | yes | |
 //! | [`Core::pools`] | the pools of which the session has a number, which has a queue of its own | yes | yes | |
 //!
-//! `txn` asks [`Core::holds_above`], and the check for a hang [`Core::has_hold`]. `register` asks
+//! For a put, `txn` asks [`Core::holds_above`]. The check for a hang asks [`Core::has_hold`]. `register` asks
 //! `QueueHandle::is_in_use`, which adds `NameUses` to [`Core::uses_name`].
+//!
+//! The deletion of a range harms only the keys in it. So for that, `txn` asks [`Core::find_key_in_use`].
 
 use std::sync::Arc;
 
 use super::view::{PlaceOwner, PlaceView};
 use crate::engine::prefix_of;
-use crate::name::Name;
+use crate::name::{Key, Name};
 use crate::session::core::Core;
 
 impl Core {
@@ -35,6 +37,14 @@ impl Core {
     /// Returns whether `key` is that of a place of the session.
     pub(crate) fn has_created(&self, key: &[u8]) -> bool {
         self.driver_state().running.as_ref().is_some_and(|running| running.engine.has_created(key))
+    }
+
+    /// Returns a wanted key with which the session holds or waits. etcd may not have created it yet.
+    pub(crate) fn find_key_in_use(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Key> {
+        let state = self.driver_state();
+        let running = state.running.as_ref()?;
+        let is_found = |place: &&Arc<PlaceView>| is_wanted(&place.key) && place.stands() && !running.is_given_up(place);
+        running.views.values().find(is_found).map(|place| place.key.clone())
     }
 
     /// Returns whether the session holds `name` or waits for it, or has a number of the pool with that name.
