@@ -3,22 +3,32 @@
 
 use std::fs;
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
+use tenure::Session;
 use tenure::etcd_client::{GetOptions, PutOptions};
-use tokio::io::AsyncReadExt as _;
+use tenure::testing::Etcd;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::common::command::{Running, tenure};
 use crate::common::etcdctl::Etcdctl;
 use crate::common::mesh::{ENVOY, Mesh, Says};
 use crate::common::tools::TENURE;
-use crate::common::{TestResult, World, equals, on_etcd, soon, until};
+use crate::common::{LONG, TestResult, World, equals, on_etcd, skip, soon, until};
 use crate::fleet::forget_all;
 
 const PRINT: &str = r#"echo "$TENURE_TOKEN ${ETCD_LOCK_REV-unset}""#;
 
 /// The session tries again after this.
 const BUSY: Says = Says::Status(Code::ResourceExhausted, "etcdserver: too many requests");
+
+/// What the command says before it repeats the read.
+const WAITING: &str = "tenure: name: waiting for etcd to answer the read for ETCD_LOCK_REV";
+
+/// After this time, no further read begins.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn queue_has(world: &World, keys: usize) {
     equals("keys", keys, async || world.keys("name/").await.len()).await;
@@ -87,10 +97,10 @@ async fn the_late_write_of_an_etcdctl_that_has_lost_its_lease_is_refused() -> Te
     .await
 }
 
-/// Starts a plain lock that reaches etcd through `mesh`.
-fn lock_behind(world: &World, mesh: &Mesh, flags: &[&str]) -> TestResult<Running> {
-    let mut lock = tenure(world, &["lock", "--quiet", "--ttl=120s", "name"]);
-    lock.args(flags).args(["--", "sh", "-c", PRINT]).env("ETCDCTL_ENDPOINTS", &mesh.endpoint).stderr(Stdio::piped());
+/// Starts a plain lock that reaches etcd at this `endpoint`.
+fn lock_at(world: &World, endpoint: &str, flags: &[&str]) -> TestResult<Running> {
+    let mut lock = tenure(world, &["lock", "--ttl=120s", "name"]);
+    lock.args(flags).args(["--", "sh", "-c", PRINT]).env("ETCDCTL_ENDPOINTS", endpoint).stderr(Stdio::piped());
     Running::start(lock)
 }
 
@@ -104,7 +114,7 @@ async fn a_free_lock_has_its_token_and_costs_no_read() -> TestResult {
     on_etcd(async |world: &World| {
         let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
         for flags in [&[][..], &["--try"], &["--timeout=60s"]] {
-            let mut lock = lock_behind(world, &mesh, flags)?;
+            let mut lock = lock_at(world, &mesh.endpoint, flags)?;
             let line = lock.line().await?;
             let (token, revision) = line.split_once(' ').ok_or("it prints both")?;
             assert_eq!(token, revision);
@@ -129,7 +139,7 @@ impl Successor {
         let mesh = Mesh::start(&world.etcd.endpoints()[0]).await?;
         let session = world.session().await?;
         let held = session.mutex("name").lock().await?;
-        let lock = lock_behind(world, &mesh, flags)?;
+        let lock = lock_at(world, &mesh.endpoint, flags)?;
         queue_has(world, 2).await;
         let key = world.keys("name/").await.into_iter().find(|key| key != held.key()).ok_or("it waits")?;
         if let Some(answer) = answer {
@@ -199,24 +209,54 @@ async fn the_command_does_not_start_if_the_key_is_gone() -> TestResult {
 }
 
 #[tokio::test]
-async fn the_command_does_not_start_if_the_read_fails() -> TestResult {
-    let denied = Says::Status(Code::PermissionDenied, "etcdserver: permission denied");
-    for (answer, code) in [(denied, 1), (ENVOY, 69)] {
-        on_etcd(async |world: &World| {
-            let message = Successor::start(world, &[], Some(answer)).await?.ends_unstarted(world, code).await?;
-            assert!(message.contains("name: the command has not started") && message.contains("ETCD_LOCK_REV"));
-            assert!(!message.contains("unknown"), "{message}");
-            Ok(())
-        })
-        .await?;
-    }
+async fn the_command_does_not_start_if_etcd_refuses_the_read() -> TestResult {
+    on_etcd(async |world: &World| {
+        let denied = Says::Status(Code::PermissionDenied, "etcdserver: permission denied");
+        let message = Successor::start(world, &[], Some(denied)).await?.ends_unstarted(world, 1).await?;
+        assert!(message.contains("name: the command has not started: the read for ETCD_LOCK_REV"), "{message}");
+        assert!(!message.contains(WAITING), "{message}");
+        Ok(())
+    })
+    .await
+}
+
+/// Lets all reads fail while renewals pass. Returns how long the command has taken, and what it has said.
+async fn without_answers(world: &World, flags: &[&str]) -> TestResult<(Duration, String)> {
+    let begun = Instant::now();
+    let message = Successor::start(world, flags, Some(ENVOY)).await?.ends_unstarted(world, 69).await?;
+    assert!(message.ends_with("not started: etcd did not answer the read for ETCD_LOCK_REV\n"), "{message}");
+    Ok((begun.elapsed(), message))
+}
+
+#[tokio::test]
+#[ignore = "long: the read is repeated for 30 s"]
+async fn the_read_is_given_up_after_30_seconds_and_only_its_first_repeat_is_announced() -> TestResult {
+    let announces = async |flags: &[&str], times: usize| {
+        let world = World::start().await?;
+        let (taken, message) = without_answers(&world, flags).await?;
+        assert!(taken > REPEAT_TIMEOUT - Duration::from_secs(1), "{taken:?}");
+        assert_eq!(message.matches(WAITING).count(), times, "{message}");
+        TestResult::Ok(())
+    };
+    tokio::try_join!(announces(&[], 1), announces(&["--quiet", "--timeout=5m"], 0))?;
     Ok(())
+}
+
+#[tokio::test]
+#[ignore = "long: the read is repeated until the time limit"]
+async fn no_read_begins_after_the_time_limit() -> TestResult {
+    on_etcd(async |world: &World| {
+        let (taken, _) = without_answers(world, &["--timeout=12s"]).await?;
+        assert!((Duration::from_secs(11)..REPEAT_TIMEOUT - Duration::from_secs(1)).contains(&taken), "{taken:?}");
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::test]
 async fn a_signal_ends_the_wait_for_the_read() -> TestResult {
     on_etcd(async |world: &World| {
-        let successor = Successor::start(world, &[], Some(BUSY)).await?;
+        let successor = Successor::start(world, &["--quiet"], Some(BUSY)).await?;
         successor.reads_its_key().await;
         successor.lock.signal("-TERM").await?;
         let message = successor.ends_unstarted(world, 143).await?;
@@ -224,6 +264,92 @@ async fn a_signal_ends_the_wait_for_the_read() -> TestResult {
         Ok(())
     })
     .await
+}
+
+/// The command can end while its session gets the next lease, which is then left to expire.
+#[tokio::test]
+async fn a_loss_ends_the_wait_for_the_read() -> TestResult {
+    let world = World::start().await?;
+    let successor = Successor::start(&world, &[], Some(BUSY)).await?;
+    successor.reads_its_key().await;
+    revoke_all(&world).await?;
+    let message = successor.ends_unstarted(&world, 125).await?;
+    assert!(message.contains("name: the command has not started: "), "{message}");
+    Ok(())
+}
+
+/// Waits until the waiter on this `member` has its watches: of its session key, its own key and its predecessor.
+async fn is_watching(world: &World, member: usize) {
+    let watches = async || world.etcd.metric(member, "etcd_debugging_mvcc_watcher_total", "").await.ok();
+    equals("watches", Some(3.0), watches).await;
+}
+
+/// Sends SIGTERM to a `member`, and lets the `lock` get its grant once that takes no new request. Starts the member
+/// again when the first read has failed.
+async fn outlasts_a_restart(
+    world: &World,
+    member: usize,
+    lock: &mut Running,
+    grant: impl AsyncFnOnce(&Running) -> TestResult,
+) -> TestResult {
+    let mut notes = BufReader::new(lock.child.stderr.take().expect("it is piped")).lines();
+    let mut says = async |wanted: &str| {
+        while soon("a note", notes.next_line()).await?.ok_or("it has ended")? != wanted {}
+        TestResult::Ok(())
+    };
+    let granting = async {
+        let address = &world.etcd.endpoints()[member];
+        until("it takes no connection", async || TcpStream::connect(address).await.is_err()).await;
+        grant(lock).await?;
+        says(WAITING).await
+    };
+    let (stopped, granted) = tokio::join!(world.etcd.stop(member), granting);
+    stopped?;
+    granted?;
+    world.etcd.restart(member).await?;
+
+    says("tenure: name: etcd has answered").await?;
+    let line = lock.line().await?;
+    let (token, revision) = line.split_once(' ').ok_or("it prints both")?;
+    assert!(revision.parse::<i64>()? > token.parse()?, "{line}");
+    lock.ends_with(0).await?;
+    let mut client = world.etcd.member_client(member).await?;
+    assert_eq!(client.get("name/", Some(GetOptions::new().with_prefix())).await?.count(), 0);
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "long: etcd takes 7 s to stop"]
+async fn a_waiter_outlasts_the_restart_of_the_only_member_that_it_reaches() -> TestResult {
+    let world = World::on(Etcd::cluster(3).await?).await?;
+    if world.client().status().await?.version().starts_with("3.4.") {
+        skip("Debian's etcd 3.4 ends its streams at once after SIGTERM, so no grant can follow");
+        return Ok(());
+    }
+    let leader = world.etcd.leader().await?;
+    let member = (leader + 1) % 3;
+    let holder = Session::builder(world.etcd.member_client(leader).await?).ttl(LONG).open().await?;
+    let held = holder.mutex("name").lock().await?;
+    // Behind a tunnel, a session does not use the addresses that the other members advertise.
+    let tunnel = world.detour_to(member)?;
+    let mut lock = lock_at(&world, &tunnel.endpoint, &[])?;
+    is_watching(&world, member).await;
+    outlasts_a_restart(&world, member, &mut lock, async |_| Ok(held.unlock().await?)).await
+}
+
+#[tokio::test]
+#[ignore = "long: etcd takes 7 s to stop"]
+async fn a_waiter_outlasts_the_restart_of_a_lone_etcd_between_its_grant_and_its_read() -> TestResult {
+    let world = World::start().await?;
+    let lease = world.client().lease_grant(600, None).await?.id();
+    world.client().put(format!("name/{lease:x}"), "", Some(PutOptions::new().with_lease(lease))).await?;
+    let mut lock = lock_at(&world, &world.etcd.endpoints()[0], &["--timeout=5m"])?;
+    is_watching(&world, 0).await;
+    world.quiet_requests().await;
+    // The event that grants the lock waits in its socket.
+    lock.signal("-STOP").await?;
+    world.client().lease_revoke(lease).await?;
+    outlasts_a_restart(&world, 0, &mut lock, async |lock| lock.signal("-CONT").await).await
 }
 
 /// Two holders could read the same revision.

@@ -5,6 +5,7 @@
 //! | file | question |
 //! |---|---|
 //! | [`run`], [`held`], [`cut_off`] | What happens between the grant and the release, and what is the exit code? |
+//! | [`revision`] | What is `ETCD_LOCK_REV`, and how long does the command wait for it? |
 //! | [`launcher`], [`gate`], [`child`] | How and when does the command start, and how is it watched? |
 //! | [`descendants`], [`steps`], [`stat`], [`reached`] | Which processes belong to the command, and when is each told to end? |
 //! | [`job`], [`under_hold`], [`ending`] | When has it ended, and how long may its other processes go on? |
@@ -26,6 +27,7 @@ pub(crate) mod kill_helper;
 pub(crate) mod launcher;
 pub(crate) mod lease_lock;
 mod reached;
+mod revision;
 pub(crate) mod run;
 pub(crate) mod signals;
 mod stat;

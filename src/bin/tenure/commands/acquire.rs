@@ -38,6 +38,8 @@ const LAST_SUCCESS_RETENTION: Duration = Duration::from_hours(400 * 24);
 pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<Exit, Failure> {
     let Lock { name, shared, permits, count, number, direct, wait: WaitOptions { now, timeout }, options } = lock;
     let is_plain = !shared && permits.is_none() && number.is_none() && direct.is_none();
+    let wanted = Wanted { numbers: number, ..Wanted::new(&name, timeout) };
+    let limit = wanted.limit.end();
     let acquire = async |session: Session, timeout: Option<Duration>| -> Result<Waited> {
         if let Some(count) = number {
             let pool = session.numbers(&name, count);
@@ -71,10 +73,10 @@ pub(crate) async fn lock(common: &Common, lock: Lock, output: Output) -> Result<
                 None => mutex.lock().await?,
             }
         };
-        Ok(Waited::Held(if is_plain { Hold::PlainLock(guard) } else { Hold::Lock(guard) }))
+        Ok(Waited::Held(if is_plain { Hold::PlainLock(guard, limit) } else { Hold::Lock(guard) }))
     };
 
-    keep(common, &options, direct, Wanted { numbers: number, ..Wanted::new(&name, timeout) }, acquire, output).await
+    keep(common, &options, direct, wanted, acquire, output).await
 }
 
 pub(crate) async fn once(common: &Common, once: Once, output: Output) -> Result<Exit, Failure> {

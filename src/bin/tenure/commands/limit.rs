@@ -24,6 +24,11 @@ impl TimeLimit {
         Self { length, begun: Instant::now() }
     }
 
+    /// Returns when the limit ends, if it ever does.
+    pub(super) fn end(self) -> Option<Instant> {
+        self.begun.checked_add(self.length?)
+    }
+
     /// Returns how long to wait from now on.
     pub(super) fn remaining(self) -> Option<Duration> {
         self.length.map(|length| length.saturating_sub(self.begun.elapsed()))

@@ -243,7 +243,7 @@ fn own_end_timeout(hold: &Hold) -> Duration {
         Hold::Slot(_, SlotRules { period: Some(period), .. }) => {
             (*period / 10).clamp(MIN_OWN_END_TIMEOUT, OWN_END_TIMEOUT)
         }
-        Hold::PlainLock(_) | Hold::Lock(_) | Hold::Number(_) | Hold::Slot(..) => OWN_END_TIMEOUT,
+        Hold::PlainLock(..) | Hold::Lock(_) | Hold::Number(_) | Hold::Slot(..) => OWN_END_TIMEOUT,
     }
 }
 

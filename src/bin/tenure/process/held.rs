@@ -5,12 +5,13 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use tenure::{Election, Guard, Health, Leadership, Loss, Number, Result, Session, Slot};
+use tokio::time::Instant;
 
 /// A lock, a leadership, a number, or the right to run a slot of a job.
 #[derive(Debug)]
 pub(crate) enum Hold {
-    /// An exclusive lock without `--direct`, as `etcdctl lock` takes it.
-    PlainLock(Guard),
+    /// An exclusive lock without `--direct`, as `etcdctl lock` takes it, and when its `--timeout` ends.
+    PlainLock(Guard, Option<Instant>),
     /// Any other lock.
     Lock(Guard),
     Leadership(Leadership),
@@ -34,12 +35,6 @@ impl Hold {
         self.key_without_effect()
     }
 
-    /// Returns the value of `ETCD_LOCK_REV`, if `etcdctl lock` has one for such a hold. It may cost a read.
-    pub(crate) async fn etcdctl_revision(&self) -> Result<Option<i64>> {
-        let Self::PlainLock(guard) = self else { return Ok(None) };
-        guard.revision_of_grant().await.map(Some)
-    }
-
     /// Waits while renewals fail, because a command would have to end at once. Fails if the hold has ended.
     pub(crate) async fn safe(&self, session: &Session) -> Result<(), Loss> {
         let health = session.health();
@@ -60,7 +55,7 @@ impl Hold {
     pub(crate) async fn release(self) -> Result<()> {
         match self {
             Self::Slot(slot, _) => slot.done().await,
-            Self::PlainLock(guard) | Self::Lock(guard) => guard.unlock().await,
+            Self::PlainLock(guard, _) | Self::Lock(guard) => guard.unlock().await,
             Self::Leadership(term) => term.resign().await,
             Self::Ranked(term, election) => {
                 election.prepare_resignation(&term).await;
@@ -76,7 +71,7 @@ impl Deref for Hold {
 
     fn deref(&self) -> &Guard {
         match self {
-            Self::PlainLock(guard) | Self::Lock(guard) => guard,
+            Self::PlainLock(guard, _) | Self::Lock(guard) => guard,
             Self::Leadership(term) | Self::Ranked(term, _) => term,
             Self::Number(number) => number,
             Self::Slot(slot, _) => slot,

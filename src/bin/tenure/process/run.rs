@@ -22,7 +22,7 @@ use super::kill_helper::KillHelper;
 use super::signals::Signals;
 use super::under_hold::UnderHold;
 use super::watchdog::{Escalation, KILL_MARGIN, Watchdog, WatchdogConfig};
-use super::{launcher, lease_lock};
+use super::{launcher, lease_lock, revision};
 use crate::failure::{Exit, Failure, LOST, OTHER, UNREACHABLE};
 use crate::options::{HoldOptions, OnRevocation};
 use crate::output::{HoldEvent, Output};
@@ -42,7 +42,7 @@ pub(crate) async fn command(
         // What arrives before the command begins is not for the command.
         biased;
         signal = signals.ending() => return not_started(hold, Ok(Exit::by(signal))).await,
-        prepared = prepare(session, &hold, lease_dir) => prepared,
+        prepared = prepare(session, &hold, options, lease_dir, output) => prepared,
     };
     let prepared = match prepared {
         Ok(prepared) => prepared,
@@ -155,7 +155,13 @@ struct Prepared<'a> {
 
 /// Starts the helper, so that the command never runs without a process that can kill it, and meanwhile finds the value
 /// of `ETCD_LOCK_REV`. That takes time, so the hold is checked again.
-async fn prepare<'a>(session: &Session, hold: &Hold, lease_dir: Option<&'a Path>) -> Result<Prepared<'a>, Failure> {
+async fn prepare<'a>(
+    session: &Session,
+    hold: &Hold,
+    options: &HoldOptions,
+    lease_dir: Option<&'a Path>,
+    output: Output,
+) -> Result<Prepared<'a>, Failure> {
     let descendants = Descendants::marked();
     let lock = lease_lock::take(lease_dir, hold.lease()).map_err(cannot_start("a process"))?;
     let unstarted = format!("{}: the command has not started", hold.name());
@@ -167,7 +173,7 @@ async fn prepare<'a>(session: &Session, hold: &Hold, lease_dir: Option<&'a Path>
         _ => Failure::of(&format!("{unstarted}: the read for ETCD_LOCK_REV has failed"), &error),
     };
     let (etcdctl_revision, kill_helper) = tokio::try_join!(
-        hold.etcdctl_revision().map_err(unread),
+        revision::of_etcdctl(hold, options.quiet, output).map_err(unread),
         KillHelper::start(&descendants, lock).map_err(cannot_start("a process")),
     )?;
     hold.safe(session).await.map_err(|loss| Failure::of(&unstarted, &loss.into()))?;
@@ -195,7 +201,7 @@ fn start<'a>(
     let own = match hold {
         Hold::Number(number) => Some(("TENURE_NUMBER", number.get().to_string())),
         Hold::Slot(slot, _) => Some(("TENURE_SLOT", slot.id().to_owned())),
-        Hold::PlainLock(_) | Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
+        Hold::PlainLock(..) | Hold::Lock(_) | Hold::Leadership(_) | Hold::Ranked(..) => None,
     };
     let (gate, launchers_end) = Gate::new()?;
     let mut command = launcher::command(command, &descendants, Some(&launchers_end))?;
