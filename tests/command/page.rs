@@ -1,14 +1,16 @@
 //! The page of `tenure serve`, used as an operator uses it: in many tabs, with a mouse, and while names change.
 
+use std::future::pending;
 use std::process::Stdio;
 
 use crate::browser::{Browser, Server, cells_of, holder_of, session};
 use crate::common::tools::{self, TENURE};
-use crate::common::{TestResult, World, on_etcd, soon, until};
+use crate::common::{TestResult, World, on_etcd, soon, today, until};
 use serde_json::{Value, json};
 use tenure::etcd_client::{DeleteOptions, PutOptions};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
 
 const STATE: &str = "return document.querySelector('#state').textContent";
 
@@ -580,6 +582,111 @@ async fn names_and_identities_keep_their_spaces() -> TestResult {
             assert_eq!(browser.run(&shows("a  holder")).await, true, "{width} px");
         }
         holder.close().await?;
+        crate::fleet::forget_all(world).await
+    })
+    .await?;
+    browser.close().await
+}
+
+/// Such identities come from files that nobody has trimmed.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn the_height_of_a_row_does_not_depend_on_line_breaks_in_its_holders() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let mut members = Vec::new();
+        for identity in ["a\n", "b\r\n", "c\n\n  d  e"] {
+            let session = session(world, identity).await?;
+            members.push((session.group("group").join("").await?, session));
+        }
+        let plain = session(world, "plain").await?;
+        let _held = (plain.mutex("m").lock().await?, plain.mutex("n").lock().await?);
+        let _waiting = members[2].1.mutex("n").enqueue().await?;
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        let names = cells_of("#overview", 1);
+        browser.sees(&names, json!([["group"], ["m"], ["n"]])).await;
+
+        let cell = "const cell = document.querySelector('#overview td[data-label=\"Held by\"]');";
+        let drawn = format!(
+            "{cell} const words = cell.firstChild;
+             return [words.innerText, cell.title, words.scrollHeight > words.clientHeight]"
+        );
+        // The first row can differ by half a border.
+        let more_than_next = "const rows = [...document.querySelectorAll('#overview tbody tr')];
+                              const [group, next] = rows.map(row => row.getBoundingClientRect().height);
+                              return Math.floor(Math.abs(group - next))";
+        for width in [320, 1024, 1280] {
+            set_width(&browser, width).await?;
+            assert_eq!(browser.run(more_than_next).await, 0, "{width} px");
+            let expected = json!(["a , b , c d  e", "a\n, b\r\n, c\n\n  d  e", false]);
+            assert_eq!(browser.run(&drawn).await, expected, "{width} px");
+        }
+        for (words, found) in [("a , b", json!([["group"]])), ("c d  e", json!([["group"], ["n"]]))] {
+            browser.run(&search_for(words)).await;
+            assert_eq!(browser.run(&names).await, found, "{words}");
+        }
+        browser.run(&search_for("")).await;
+
+        let aim = place_of("#overview", "m");
+        let place = browser.run(&aim).await;
+        move_mouse(&browser, &place).await?;
+        for (_, session) in members.drain(..2) {
+            session.close().await?;
+        }
+        browser.sees(&format!("{cell} return cell.innerText"), json!("c d  e")).await;
+        assert_eq!(browser.run(&aim).await, place);
+        click(&browser).await?;
+        browser.sees("return location.search", json!("?name=m")).await;
+        members[0].1.close().await?;
+        Ok(plain.close().await?)
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn the_holder_of_a_partition_takes_one_line() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let replica = session(world, "a\nb\nc\n").await?;
+        let running = tokio::spawn(replica.partitions("shares", 1).run("", CancellationToken::new(), |_| pending()));
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/?group=shares", server.address)).await?;
+        let drawn = "const cell = document.querySelector('#partitions td[data-label=\"Held by\"]');
+                     return cell && [cell.innerText, cell.title]";
+        for width in [320, 1024, 1280] {
+            set_width(&browser, width).await?;
+            browser.sees(drawn, json!(["a b c ", "a\nb\nc\n"])).await;
+        }
+        replica.close().await?;
+        running.await?.expect_err("the session is closed");
+        Ok(())
+    })
+    .await?;
+    browser.close().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: starts a browser"]
+async fn an_error_of_many_lines_is_one_paragraph_in_its_finding_and_keeps_its_lines_on_its_page() -> TestResult {
+    let Some(browser) = Browser::start().await? else { return Ok(()) };
+    on_etcd(async |world| {
+        let error = format!("no  space{}", "\n    at f".repeat(10));
+        let replica = session(world, "replica").await?;
+        replica.once("job").claim(today()).await?.ok_or("it has not run")?.fail(error.clone()).await;
+        replica.close().await?;
+        let server = Server::start(world).await?;
+        browser.open(&format!("http://{}/", server.address)).await?;
+        set_width(&browser, 1280).await?;
+        browser.sees(&shows("Needs attention (1)"), json!(true)).await;
+        let finding = browser.run("return document.querySelector('#attention li').innerText").await;
+        let words = format!("no  space{}", " at f".repeat(10));
+        assert!(finding.as_str().is_some_and(|finding| finding.contains(&words)), "{finding}");
+
+        browser.open(&format!("http://{}/?name=job", server.address)).await?;
+        browser.sees(&shows(&error), json!(true)).await;
         crate::fleet::forget_all(world).await
     })
     .await?;

@@ -19,6 +19,12 @@ export function duration(time) {
 }
 
 /**
+ * Replaces each line break, and the white space after it, with one space. Other repeated spaces stay.
+ * @param {Words} words
+ */
+export const oneLine = (words) => String(words ?? "").replace(/[\n\v\f\r\u0085\u2028\u2029]\s*/g, " ");
+
+/**
  * Sets the text of an element. Replaces only the part that differs.
  * @param {Element} element
  * @param {Words} words
@@ -63,12 +69,12 @@ export const show = (element, isShown) => element.toggleAttribute("hidden", !isS
 export const child = (parent, tag) => parent.querySelector(tag) ?? parent.appendChild(document.createElement(tag));
 
 /**
- * Sets the text of a cell that may be cut off. Its tooltip has all of it.
+ * Sets the text of a cell that may be cut off, and whose height must not change. Its tooltip has all lines.
  * @param {Element} cell
  * @param {Words} words
  */
 export function longText(cell, words) {
-  text(child(cell, "span"), words);
+  text(child(cell, "span"), oneLine(words));
   attribute(cell, "title", String(words ?? ""));
 }
 

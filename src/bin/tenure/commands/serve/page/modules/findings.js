@@ -1,6 +1,6 @@
 // The box of findings, which all pages have. Its height is fixed, so it says what is out of sight.
 
-import { $, attribute, child, children, content, linkTo, text } from "./draw.js";
+import { $, attribute, child, children, content, linkTo, oneLine, text } from "./draw.js";
 import { keepsRows, keysToDraw } from "./pointer.js";
 
 const list = $("#attention ul");
@@ -50,7 +50,7 @@ export function drawFindings({ attention, more_attention }) {
     if (found) {
       item.removeAttribute("class");
       content(item, linkTo(found.name, found.group));
-      text(child(item, "span"), `: ${found.what}`);
+      text(child(item, "span"), `: ${oneLine(found.what)}`);
     } else {
       drawMissing(item);
     }

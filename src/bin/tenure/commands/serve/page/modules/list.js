@@ -1,6 +1,6 @@
 // The list of all names, with its search and its order.
 
-import { $, attribute, child, content, duration, linkTo, longText, rows, show, text } from "./draw.js";
+import { $, attribute, child, content, duration, linkTo, longText, oneLine, rows, show, text } from "./draw.js";
 import { keysToDraw } from "./pointer.js";
 
 /** @typedef {import("./news.js").Name & { line: number[], counted: number }} Listed */
@@ -92,8 +92,9 @@ function drawRow([title, kind, holder, held, lease, waiting, handoffs], key) {
 
 function drawList() {
   const wanted = view.search.trim().toLowerCase();
+  const matches = (/** @type {string} */ part) => oneLine(part).toLowerCase().includes(wanted);
   const found = [...names.values()].filter((name) =>
-    [name.name, name.kind, heldBy(name), ...name.keywords].some((part) => part.toLowerCase().includes(wanted)),
+    [name.name, name.kind, heldBy(name), ...name.keywords].some(matches),
   );
   const key = sortKeys[view.sort] ?? sortKeys.name;
   found.sort((one, other) => {
