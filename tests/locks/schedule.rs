@@ -206,6 +206,33 @@ async fn a_schedule_without_any_time_ends_with_a_warning() -> TestResult {
     Ok(())
 }
 
+/// As from `first.chain(second)`. Times can also repeat at the end of summer time, so none of this is an error.
+#[tokio::test(start_paused = true)]
+async fn a_schedule_warns_once_of_times_that_are_out_of_order() -> TestResult {
+    let warning = |time| format!(r#"a schedule skips times that are out of order name="report" time={time}"#);
+    for (hours, expected) in [
+        (&[1, 3, 5, 2, 4, 6, 1][..], Some(warning("1970-01-01T02:00:00Z"))),
+        // It has no name of its own.
+        (&[1, -1], Some(warning("1970-01-01T00:00:00Z"))),
+        (&[1, 2, 2, 2, 3], None),
+    ] {
+        let time = |hour: &i32| if *hour < 0 { UNIX_EPOCH - HOUR } else { UNIX_EPOCH + hour.unsigned_abs() * HOUR };
+        let etcd = FakeEtcd::new();
+        let (job, present) = (report(&etcd).await?, SystemTime::now() - HOUR);
+        let mut runs = Vec::new();
+        let work = async |due| {
+            runs.push(due);
+            Ok::<_, Error>(())
+        };
+        let log = logged(job.at(hours.iter().map(time).chain([present]), CancellationToken::new(), work)).await?;
+        let warnings: Vec<_> = log.lines().filter(|line| line.contains("WARN")).collect();
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{log}");
+        assert!(expected.is_none_or(|expected| warnings[0].ends_with(&expected)), "{log}");
+        assert_eq!(runs, [present]);
+    }
+    Ok(())
+}
+
 /// A schedule that waits wakes up at the end of each slot, to report it.
 #[tokio::test(start_paused = true)]
 async fn a_waiting_schedule_keeps_its_place_while_slots_pass() -> TestResult {
