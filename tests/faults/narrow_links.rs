@@ -271,7 +271,7 @@ async fn a_closed_connection_costs_a_busy_name_few_reads() -> TestResult {
     etcd.latency(Duration::from_millis(10));
     let callers = Callers::start(&ours, "name", LIMIT / 150, LIMIT, Duration::from_millis(1));
     let mut cuts = 0;
-    while cuts < 12 {
+    for _ in 0..120 {
         // For each list, whether it was a shared one.
         let lists = Arc::<Mutex<Vec<bool>>>::default();
         let (seen, closed) = (lists.clone(), etcd.clone());
@@ -293,8 +293,11 @@ async fn a_closed_connection_costs_a_busy_name_few_reads() -> TestResult {
             assert!(between.len() < 32, "{} reads", between.len());
             cuts += 1;
         }
+        if cuts == 12 {
+            return Ok(());
+        }
     }
-    Ok(())
+    Err(format!("only {cuts} shared lists were cut").into())
 }
 
 /// The short queue of the patient tasks needs no shared list, whose answer would end the pause.
