@@ -5,7 +5,9 @@
 mod common;
 
 mod clusters;
+mod fence;
 mod jobs;
+mod nested_names;
 mod rolling;
 mod versions;
 mod witness;
