@@ -12,6 +12,7 @@ mod escaping;
 mod examples;
 mod failed;
 mod fleet;
+mod from_etcdctl;
 mod gate;
 mod guide;
 mod jobs;
