@@ -32,5 +32,6 @@ mod reap;
 mod serve;
 mod shown;
 mod terminal;
+mod tini;
 mod top;
 mod variables;
