@@ -53,7 +53,8 @@ pub fn connect_options() -> ConnectOptions {
 ///
 /// Use it for a [`Viewer`](crate::Viewer), or for short requests of your own. If you have a session,
 /// [`Session::client`](crate::Session::client) is simpler. **With [`connect_options`], your own calls end after 5 s**,
-/// so [keep a client from `Client::connect`](crate::guide::connecting#your-own-client) for calls that wait.
+/// so [keep a client from `Client::connect`](crate::guide::connecting#your-own-client) for `lock()` and
+/// `campaign()`.
 ///
 /// `options` is called before every connection, for example to read certificates again: see
 /// [`SessionBuilder::connect_with_fn`](crate::SessionBuilder::connect_with_fn).
