@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use tenure::Session;
 use tenure::etcd_client::{GetOptions, PutOptions};
 use tenure::testing::Etcd;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
+use tokio::process::ChildStderr;
 use tonic::Code;
 
 use crate::common::command::{Running, tenure};
@@ -99,7 +100,10 @@ async fn the_late_write_of_an_etcdctl_that_has_lost_its_lease_is_refused() -> Te
 
 /// Starts a plain lock that reaches etcd at this `endpoint`.
 fn lock_at(world: &World, endpoint: &str, flags: &[&str]) -> TestResult<Running> {
-    let mut lock = tenure(world, &["lock", "--ttl=120s", "name"]);
+    let mut lock = tenure(world, &["lock", "name"]);
+    if !flags.iter().any(|flag| flag.starts_with("--ttl")) {
+        lock.arg("--ttl=120s");
+    }
     lock.args(flags).args(["--", "sh", "-c", PRINT]).env("ETCDCTL_ENDPOINTS", endpoint).stderr(Stdio::piped());
     Running::start(lock)
 }
@@ -278,6 +282,33 @@ async fn a_loss_ends_the_wait_for_the_read() -> TestResult {
     Ok(())
 }
 
+/// A script that tries again after 69 does so, whether the reads or the lease have run out first.
+#[tokio::test]
+#[ignore = "long: waits for a lease to expire"]
+async fn an_etcd_that_does_not_come_back_gives_69_when_the_lease_ends() -> TestResult {
+    let world = World::start().await?;
+    let mut successor = Successor::start(&world, &["--ttl=10s"], Some(ENVOY)).await?;
+    let mut notes = Notes::of(&mut successor.lock);
+    notes.says(WAITING).await?;
+    world.etcd.kill(0)?;
+    notes.says("tenure: name: the command has not started: etcd did not answer the read for ETCD_LOCK_REV").await?;
+    successor.lock.ends_with(69).await
+}
+
+/// What a command says on its standard error.
+struct Notes(Lines<BufReader<ChildStderr>>);
+
+impl Notes {
+    fn of(lock: &mut Running) -> Self {
+        Self(BufReader::new(lock.child.stderr.take().expect("it is piped")).lines())
+    }
+
+    async fn says(&mut self, wanted: &str) -> TestResult {
+        while soon(wanted, self.0.next_line()).await?.ok_or("it has ended")? != wanted {}
+        Ok(())
+    }
+}
+
 /// Waits until the waiter on this `member` has its watches: of its session key, its own key and its predecessor.
 async fn is_watching(world: &World, member: usize) {
     let watches = async || world.etcd.metric(member, "etcd_debugging_mvcc_watcher_total", "").await.ok();
@@ -292,23 +323,19 @@ async fn outlasts_a_restart(
     lock: &mut Running,
     grant: impl AsyncFnOnce(&Running) -> TestResult,
 ) -> TestResult {
-    let mut notes = BufReader::new(lock.child.stderr.take().expect("it is piped")).lines();
-    let mut says = async |wanted: &str| {
-        while soon("a note", notes.next_line()).await?.ok_or("it has ended")? != wanted {}
-        TestResult::Ok(())
-    };
+    let mut notes = Notes::of(lock);
     let granting = async {
         let address = &world.etcd.endpoints()[member];
         until("it takes no connection", async || TcpStream::connect(address).await.is_err()).await;
         grant(lock).await?;
-        says(WAITING).await
+        notes.says(WAITING).await
     };
     let (stopped, granted) = tokio::join!(world.etcd.stop(member), granting);
     stopped?;
     granted?;
     world.etcd.restart(member).await?;
 
-    says("tenure: name: etcd has answered").await?;
+    notes.says("tenure: name: etcd has answered").await?;
     let line = lock.line().await?;
     let (token, revision) = line.split_once(' ').ok_or("it prints both")?;
     assert!(revision.parse::<i64>()? > token.parse()?, "{line}");

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tenure::{Error, Result};
+use tenure::{Error, Loss, Result};
 use tokio::time::{Instant, sleep_until};
 
 use super::held::Hold;
@@ -21,16 +21,20 @@ const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn of_etcdctl(hold: &Hold, is_quiet: bool, output: Output) -> Result<Option<i64>> {
     let Hold::PlainLock(guard, limit) = hold else { return Ok(None) };
     let name = guard.name();
-    let mut has_told = false;
-    let tell = || {
-        if !is_quiet && !has_told {
+    let mut has_failed = false;
+    let before_pause = || {
+        if !has_failed && !is_quiet {
             output.note(format_args!("{name}: waiting for etcd to answer the read for ETCD_LOCK_REV"));
-            has_told = true;
         }
+        has_failed = true;
     };
-    let revision = guard.run(repeat(*limit, || guard.revision_of_grant(), tell)).await??;
+    let revision = match guard.run(repeat(*limit, || guard.revision_of_grant(), before_pause)).await {
+        // The outage has outlasted the lease. Scripts get the same exit code for it, whatever the TTL.
+        Err(Loss::Expired) if has_failed => return Err(Error::Unknown),
+        answer => answer??,
+    };
     // Otherwise "waiting" would stay the last line of a log. In JSON, `held` follows.
-    if has_told && matches!(output, Output::Text) {
+    if has_failed && !is_quiet && matches!(output, Output::Text) {
         output.note(format_args!("{name}: etcd has answered"));
     }
     Ok(Some(revision))
@@ -62,7 +66,6 @@ async fn repeat<T, F: Future<Output = Result<T>>>(
 mod tests {
     use std::assert_matches;
 
-    use tenure::Loss;
     use tokio::time::{sleep, timeout};
 
     use super::*;
