@@ -28,6 +28,9 @@ const BUSY: Says = Says::Status(Code::ResourceExhausted, "etcdserver: too many r
 /// What the command says before it repeats the read.
 const WAITING: &str = "tenure: name: waiting for etcd to answer the read for ETCD_LOCK_REV";
 
+/// What it says when it gives up.
+const UNANSWERED: &str = "tenure: name: the command has not started: etcd did not answer the read for ETCD_LOCK_REV";
+
 /// After this time, no further read begins.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -100,7 +103,7 @@ async fn the_late_write_of_an_etcdctl_that_has_lost_its_lease_is_refused() -> Te
 
 /// Starts a plain lock that reaches etcd at this `endpoint`.
 fn lock_at(world: &World, endpoint: &str, flags: &[&str]) -> TestResult<Running> {
-    let mut lock = tenure(world, &["lock", "name"]);
+    let mut lock = tenure(world, &["lock", "--dial-timeout=60s", "name"]);
     if !flags.iter().any(|flag| flag.starts_with("--ttl")) {
         lock.arg("--ttl=120s");
     }
@@ -158,10 +161,16 @@ impl Successor {
     }
 
     /// Checks that it ends without having run the command, and has released the lock. Returns its message.
-    async fn ends_unstarted(mut self, world: &World, code: i32) -> TestResult<String> {
+    async fn ends_unstarted(self, world: &World, code: i32) -> TestResult<String> {
+        let message = self.gives_up(code).await?;
+        assert_eq!(world.keys("name/").await, [""; 0]);
+        Ok(message)
+    }
+
+    /// Does the same, except for the release.
+    async fn gives_up(mut self, code: i32) -> TestResult<String> {
         self.lock.ends_with(code).await?;
         assert_eq!(self.lock.lines.next_line().await?, None, "the command has run");
-        assert_eq!(world.keys("name/").await, [""; 0]);
         let mut message = String::new();
         self.lock.child.stderr.take().expect("it is piped").read_to_string(&mut message).await?;
         Ok(message)
@@ -224,37 +233,35 @@ async fn the_command_does_not_start_if_etcd_refuses_the_read() -> TestResult {
     .await
 }
 
-/// Lets all reads fail while renewals pass. Returns how long the command has taken, and what it has said.
-async fn without_answers(world: &World, flags: &[&str]) -> TestResult<(Duration, String)> {
-    let begun = Instant::now();
-    let message = Successor::start(world, flags, Some(ENVOY)).await?.ends_unstarted(world, 69).await?;
-    assert!(message.ends_with("not started: etcd did not answer the read for ETCD_LOCK_REV\n"), "{message}");
-    Ok((begun.elapsed(), message))
-}
-
+/// All reads fail, while renewals pass.
 #[tokio::test]
 #[ignore = "long: the read is repeated for 30 s"]
 async fn the_read_is_given_up_after_30_seconds_and_only_its_first_repeat_is_announced() -> TestResult {
     let announces = async |flags: &[&str], times: usize| {
         let world = World::start().await?;
-        let (taken, message) = without_answers(&world, flags).await?;
+        let begun = Instant::now();
+        let message = Successor::start(&world, flags, Some(ENVOY)).await?.ends_unstarted(&world, 69).await?;
+        let taken = begun.elapsed();
+        assert!(message.contains(UNANSWERED), "{message}");
         assert!(taken > REPEAT_TIMEOUT - Duration::from_secs(1), "{taken:?}");
         assert_eq!(message.matches(WAITING).count(), times, "{message}");
         TestResult::Ok(())
     };
-    tokio::try_join!(announces(&[], 1), announces(&["--quiet", "--timeout=5m"], 0))?;
+    tokio::try_join!(announces(&[], 1), announces(&["--quiet"], 0))?;
     Ok(())
 }
 
+/// With a time limit, the command waits only briefly for the release. So its key may be left.
 #[tokio::test]
 #[ignore = "long: the read is repeated until the time limit"]
 async fn no_read_begins_after_the_time_limit() -> TestResult {
-    on_etcd(async |world: &World| {
-        let (taken, _) = without_answers(world, &["--timeout=12s"]).await?;
-        assert!((Duration::from_secs(11)..REPEAT_TIMEOUT - Duration::from_secs(1)).contains(&taken), "{taken:?}");
-        Ok(())
-    })
-    .await
+    let world = World::start().await?;
+    let begun = Instant::now();
+    let message = Successor::start(&world, &["--timeout=12s"], Some(ENVOY)).await?.gives_up(69).await?;
+    let taken = begun.elapsed();
+    assert!(message.contains(UNANSWERED), "{message}");
+    assert!((Duration::from_secs(11)..REPEAT_TIMEOUT - Duration::from_secs(1)).contains(&taken), "{taken:?}");
+    Ok(())
 }
 
 #[tokio::test]
@@ -291,7 +298,7 @@ async fn an_etcd_that_does_not_come_back_gives_69_when_the_lease_ends() -> TestR
     let mut notes = Notes::of(&mut successor.lock);
     notes.says(WAITING).await?;
     world.etcd.kill(0)?;
-    notes.says("tenure: name: the command has not started: etcd did not answer the read for ETCD_LOCK_REV").await?;
+    notes.says(UNANSWERED).await?;
     successor.lock.ends_with(69).await
 }
 
@@ -309,30 +316,24 @@ impl Notes {
     }
 }
 
-/// Waits until the waiter on this `member` has its watches: of its session key, its own key and its predecessor.
-async fn is_watching(world: &World, member: usize) {
-    let watches = async || world.etcd.metric(member, "etcd_debugging_mvcc_watcher_total", "").await.ok();
-    equals("watches", Some(3.0), watches).await;
-}
-
-/// Sends SIGTERM to a `member`, and lets the `lock` get its grant once that takes no new request. Starts the member
-/// again when the first read has failed.
+/// Sends SIGTERM to a `member`, and calls `meanwhile` once that takes no new request. Starts the member again when the
+/// first read of the `lock` has failed.
 async fn outlasts_a_restart(
     world: &World,
     member: usize,
-    lock: &mut Running,
-    grant: impl AsyncFnOnce(&Running) -> TestResult,
+    mut lock: Running,
+    mut notes: Notes,
+    meanwhile: impl AsyncFnOnce() -> TestResult,
 ) -> TestResult {
-    let mut notes = Notes::of(lock);
-    let granting = async {
+    let failing = async {
         let address = &world.etcd.endpoints()[member];
         until("it takes no connection", async || TcpStream::connect(address).await.is_err()).await;
-        grant(lock).await?;
+        meanwhile().await?;
         notes.says(WAITING).await
     };
-    let (stopped, granted) = tokio::join!(world.etcd.stop(member), granting);
+    let (stopped, failed) = tokio::join!(world.etcd.stop(member), failing);
     stopped?;
-    granted?;
+    failed?;
     world.etcd.restart(member).await?;
 
     notes.says("tenure: name: etcd has answered").await?;
@@ -360,23 +361,26 @@ async fn a_waiter_outlasts_the_restart_of_the_only_member_that_it_reaches() -> T
     // Behind a tunnel, a session does not use the addresses that the other members advertise.
     let tunnel = world.detour_to(member)?;
     let mut lock = lock_at(&world, &tunnel.endpoint, &[])?;
-    is_watching(&world, member).await;
-    outlasts_a_restart(&world, member, &mut lock, async |_| Ok(held.unlock().await?)).await
+    let mut notes = Notes::of(&mut lock);
+    // By now it has its watches, and needs no further request for the grant.
+    notes.says(&format!("tenure: name: waiting: held by {}", holder.identity())).await?;
+    outlasts_a_restart(&world, member, lock, notes, async || Ok(held.unlock().await?)).await
 }
 
 #[tokio::test]
 #[ignore = "long: etcd takes 7 s to stop"]
 async fn a_waiter_outlasts_the_restart_of_a_lone_etcd_between_its_grant_and_its_read() -> TestResult {
     let world = World::start().await?;
-    let lease = world.client().lease_grant(600, None).await?.id();
-    world.client().put(format!("name/{lease:x}"), "", Some(PutOptions::new().with_lease(lease))).await?;
-    let mut lock = lock_at(&world, &world.etcd.endpoints()[0], &["--timeout=5m"])?;
-    is_watching(&world, 0).await;
-    world.quiet_requests().await;
-    // The event that grants the lock waits in its socket.
-    lock.signal("-STOP").await?;
-    world.client().lease_revoke(lease).await?;
-    outlasts_a_restart(&world, 0, &mut lock, async |lock| lock.signal("-CONT").await).await
+    // The proxy keeps the read from etcd until that has its signal.
+    let successor = Successor::start(&world, &["--timeout=5m"], Some(ENVOY)).await?;
+    successor.reads_its_key().await;
+    let Successor { mut lock, mesh, .. } = successor;
+    let notes = Notes::of(&mut lock);
+    let pass_reads_on = async || {
+        mesh.follow(|_| None);
+        Ok(())
+    };
+    outlasts_a_restart(&world, 0, lock, notes, pass_reads_on).await
 }
 
 /// Two holders could read the same revision.
